@@ -4,7 +4,7 @@ set -eu
 
 usage() {
 	cat <<-END
-	./install.sh            install Skep, or upgrade it; containers go on
+	./install.sh            install Skep, or upgrade it; containers keep running
 	./install.sh --remove   remove it, but keep /etc/skep and the state of this node
 	./install.sh --purge    remove everything
 	END

@@ -27,7 +27,7 @@ Requires(pre): sed
 
 %description
 Skep gives the Docker Engines of several hosts a common Swarm mode. The docker
-CLI and Compose files work as with Docker's own. Every host answers every
+CLI and Compose files work as with Docker's own. Every host serves every
 published port, and containers see the client's address.
 
 %install

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn accepting_pauses_after_a_failure_and_goes_on() {
+    async fn accept_retries_after_delay() {
         let attempts = Cell::new(0);
         assert!(
             timeout(RETRY_DELAY / 2, next_connection(&attempts))

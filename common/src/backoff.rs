@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_grow_and_start_again_after_a_success() {
+    fn delays_grow_and_reset_after_success() {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
         let first = backoff.next(u32::MAX);
         assert_eq!(backoff.next(u32::MAX), first * 2);

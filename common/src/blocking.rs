@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_go_on_while_work_blocks_in_place() {
+    async fn other_tasks_run_while_blocking_in_place() {
         let blocked = tokio::spawn(async {
             let (sender, receiver) = mpsc::channel();
             tokio::spawn(async move { sender.send(()) });

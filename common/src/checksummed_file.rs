@@ -86,21 +86,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_flipped_bit_goes_unnoticed() {
+    fn detects_every_flipped_bit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("assignments.pb");
         assert_eq!(read(&path), Content::Missing);
         write(&path, b"what stands here", true).unwrap();
         assert_eq!(read(&path), Content::Intact(b"what stands here".to_vec()));
-        let whole = fs::read(&path).unwrap();
-        for bit in 0..whole.len() * 8 {
-            let mut flipped = whole.clone();
+        let intact = fs::read(&path).unwrap();
+        for bit in 0..intact.len() * 8 {
+            let mut flipped = intact.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, &flipped).unwrap();
             assert!(matches!(read(&path), Content::Damaged(_)), "bit {bit}");
         }
-        for length in 0..whole.len() {
-            fs::write(&path, &whole[..length]).unwrap();
+        for length in 0..intact.len() {
+            fs::write(&path, &intact[..length]).unwrap();
             assert!(matches!(read(&path), Content::Damaged(_)), "{length} bytes");
         }
     }
@@ -110,14 +110,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("assignments.pb");
         fs::write(&path, b"nonsense").unwrap();
-        let aside = retain_damaged(&path).unwrap();
+        let retained = retain_damaged(&path).unwrap();
         assert_eq!(read(&path), Content::Missing);
-        assert_eq!(fs::read(&aside).unwrap(), b"nonsense");
-        assert_eq!(list_damaged(dir.path()), [aside]);
+        assert_eq!(fs::read(&retained).unwrap(), b"nonsense");
+        assert_eq!(list_damaged(dir.path()), [retained]);
     }
 
     #[test]
-    fn what_cannot_be_written_leaves_the_old_content() {
+    fn failed_write_keeps_old_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("assignments.pb");
         write(&path, b"old", false).unwrap();

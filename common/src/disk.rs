@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_differ_only_in_their_extension_have_different_drafts() {
+    fn temp_paths_differ_by_extension() {
         assert_eq!(
             temp_path(Path::new("raft/raft.key")),
             Path::new("raft/raft.key.new")

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_is_named_once_in_the_words_of_docker() {
+    fn chain_lists_each_cause_once_in_docker_style() {
         let taken = || io::Error::from_raw_os_error(98);
         assert_eq!(chain(&taken()), "address already in use");
         assert_eq!(chain(&io::Error::other("No such thing")), "No such thing");

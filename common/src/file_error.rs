@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_missing_file_is_no_error() {
+    fn only_not_found_is_ignored() {
         let failure = |code| Err::<String, _>(io::Error::from_raw_os_error(code));
         assert_eq!(if_found(failure(2)).unwrap(), None);
         assert_eq!(default_if_not_found(failure(2)).unwrap(), "");

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn dropping_an_endless_answer_closes_the_connection() {
+    async fn dropping_streaming_response_closes_connection() {
         let (near, mut far) = duplex(1024);
         let client = tokio::spawn(send_request(near, Request::new(String::new())));
         assert!(far.read(&mut [0; 1024]).await.unwrap() > 0);

@@ -86,7 +86,7 @@ fn remove_files(dir: &OwnedFd) -> io::Result<Level> {
 fn open_parent(dir: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
     match if_found(open_dir(dir, c".."))? {
         Some(parent) if dir_id(&parent)? == expected => Ok(parent),
-        _ => Err(io::Error::other("a folder was moved during its removal")),
+        _ => Err(io::Error::other("a directory was moved during its removal")),
     }
 }
 
@@ -108,15 +108,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deeply_nested_folders_are_removed() {
-        // On a disk, this many folders can take a minute.
+    fn deeply_nested_directories_are_removed() {
+        // On a disk, this many directories can take a minute.
         let base = tempfile::tempdir_in("/dev/shm").unwrap();
         let mut current = open_dir(fs::CWD, base.path()).unwrap();
         for _ in 0..30_000 {
             fs::mkdirat(&current, "d", Mode::RWXU).unwrap();
             current = open_dir(&current, "d").unwrap();
         }
-        // An open folder pins the cache entries of all its ancestors, and each rmdir would scan them.
+        // An open directory pins the cache entries of all its ancestors, and each rmdir would scan them.
         drop(current);
         let root = base.path().join("d");
         crate::disk::remove_dir_all(&root).unwrap();
@@ -127,9 +127,9 @@ mod tests {
     fn symbolic_links_are_not_followed() {
         let base = tempfile::tempdir().unwrap();
         let path = |name| base.path().join(name);
-        for folder in ["outside", "tree/a/b", "tree/c"] {
-            std::fs::create_dir_all(path(folder)).unwrap();
-            std::fs::write(path(folder).join("file"), "").unwrap();
+        for subdir in ["outside", "tree/a/b", "tree/c"] {
+            std::fs::create_dir_all(path(subdir)).unwrap();
+            std::fs::write(path(subdir).join("file"), "").unwrap();
         }
         symlink(path("outside"), path("tree/a/link")).unwrap();
         symlink(path("outside"), path("link")).unwrap();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_folder_does_not_lead_out_of_the_tree() {
+    fn moved_directory_does_not_escape_the_tree() {
         let base = tempfile::tempdir().unwrap();
         let path = |name| base.path().join(name);
         std::fs::create_dir_all(path("tree/child")).unwrap();

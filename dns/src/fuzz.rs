@@ -66,9 +66,11 @@ fn start() -> Run {
         let input = &input[..input.len().min(MAX_QUERY_SIZE)];
         query_from_inside(&table, input);
         runtime.block_on(query_from_outside(&catalog, input));
-        let answer = Message::from_vec(input).ok();
-        if let Some(answer) = answer.filter(|answer| answer.metadata.message_type == MessageType::Response) {
-            relay_response(&request, query, &answer);
+        let response = Message::from_vec(input).ok();
+        if let Some(response) =
+            response.filter(|response| response.metadata.message_type == MessageType::Response)
+        {
+            relay_response(&request, query, &response);
         }
     })
 }
@@ -139,11 +141,15 @@ fn query_from_inside(table: &Arc<Table>, query: &[u8]) {
                 assert!(client == INTERNAL || !reply.answers.iter().any(|record| is_hidden(&record.data)));
                 assert!(
                     client != UNKNOWN_CLIENT || reply.answers.is_empty(),
-                    "a stranger is answered"
+                    "an unknown client gets answers"
                 );
                 let mut replies = ReplyCache::default();
                 replies.put(table, client, query, &bytes);
-                assert!(replies.get(table, client, query).is_none_or(|kept| kept == bytes));
+                assert!(
+                    replies
+                        .get(table, client, query)
+                        .is_none_or(|cached| cached == bytes)
+                );
             }
         }
     }
@@ -163,12 +169,12 @@ async fn query_from_outside(catalog: &Catalog, query: &[u8]) {
     }
 }
 
-fn relay_response(request: &Request, query: &[u8], answer: &Message) {
-    check_reply(query, &request.relay(answer), Transport::Udp);
+fn relay_response(request: &Request, query: &[u8], response: &Message) {
+    check_reply(query, &request.relay(response), Transport::Udp);
     let mut cache = Cache::new(1);
-    cache.put(request.query(), answer, Duration::ZERO);
-    if let Some(kept) = cache.get(request.query(), Duration::from_secs(1)) {
-        check_reply(query, &request.relay(&kept), Transport::Udp);
+    cache.put(request.query(), response, Duration::ZERO);
+    if let Some(cached) = cache.get(request.query(), Duration::from_secs(1)) {
+        check_reply(query, &request.relay(&cached), Transport::Udp);
         reach("cached");
     }
     assert!(cache.get(request.query(), Duration::from_secs(30)).is_none());
@@ -176,7 +182,7 @@ fn relay_response(request: &Request, query: &[u8], answer: &Message) {
 
 /// Checks what holds for every reply.
 fn check_reply(query: &[u8], bytes: &[u8], transport: Transport) -> Message {
-    assert_eq!(query[2] & 0x80, 0, "a reply is answered");
+    assert_eq!(query[2] & 0x80, 0, "a reply triggers a reply");
     assert_eq!(bytes[..2], query[..2], "the id differs");
     let reply = Message::from_vec(bytes).expect("a reply can be read");
     assert_eq!(reply.metadata.message_type, MessageType::Response);
@@ -185,7 +191,7 @@ fn check_reply(query: &[u8], bytes: &[u8], transport: Transport) -> Message {
         transport == Transport::Tcp || bytes.len() <= usize::from(limit),
         "the reply is too long"
     );
-    for (is_so, place) in [
+    for (is_reached, label) in [
         (!reply.answers.is_empty(), "answered"),
         (
             reply.metadata.truncation && !reply.answers.is_empty(),
@@ -193,8 +199,8 @@ fn check_reply(query: &[u8], bytes: &[u8], transport: Transport) -> Message {
         ),
         (is_format_error(bytes), "malformed"),
     ] {
-        if is_so {
-            reach(place);
+        if is_reached {
+            reach(label);
         }
     }
     reply

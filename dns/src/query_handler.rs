@@ -181,7 +181,7 @@ impl PendingQuery {
             }
         };
         let Some(response) = self.slot.run_until_evicted(forwarding).await else {
-            debug!("query given up: another one needed its place");
+            debug!("query evicted by a newer one");
             self.counts.add(Outcome::Refused);
             return self.request.empty_reply(ResponseCode::ServFail);
         };

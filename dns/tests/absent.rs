@@ -40,7 +40,7 @@ fn spoofing_socket(last: u8) -> Socket {
     socket
 }
 
-async fn is_answered_among_forged_queries() {
+async fn assert_responds_during_spoofed_flood() {
     let forgers: Vec<Socket> = (100..150).map(spoofing_socket).collect();
     let honest = UdpSocket::bind((SERVER.ip(), 0)).await.expect("bind");
     for round in 0..40 {
@@ -54,7 +54,7 @@ async fn is_answered_among_forged_queries() {
 }
 
 #[tokio::test]
-async fn forged_neighbours_do_not_silence_the_server_of_the_zones() {
+async fn external_server_survives_spoofed_neighbours() {
     enter_empty_network();
     let tls = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let tls = tls.with_safe_default_protocol_versions().unwrap();
@@ -62,16 +62,16 @@ async fn forged_neighbours_do_not_silence_the_server_of_the_zones() {
     let tls = tls.with_no_client_auth().with_cert_resolver(no_certificate);
     let server = ExternalServer::start(Arc::new(tls)).unwrap();
     server.update([SERVER.ip()].into(), Zones::default());
-    let mut standing = server.status();
-    standing.wait_for(|now| !now.addresses.is_empty()).await.unwrap();
-    is_answered_among_forged_queries().await;
+    let mut status = server.status();
+    status.wait_for(|now| !now.addresses.is_empty()).await.unwrap();
+    assert_responds_during_spoofed_flood().await;
 }
 
 #[tokio::test]
-async fn forged_neighbours_do_not_silence_the_server_of_the_containers() {
+async fn container_server_survives_spoofed_neighbours() {
     enter_empty_network();
     let table = watch::Sender::default();
     let upstreams = watch::Sender::default();
     let _server = Server::start(SERVER, table.subscribe(), upstreams.subscribe(), None).unwrap();
-    is_answered_among_forged_queries().await;
+    assert_responds_during_spoofed_flood().await;
 }

@@ -203,14 +203,17 @@ async fn each_client_sees_its_own_networks() {
 }
 
 #[tokio::test]
-async fn a_truncated_answer_is_whole_over_tcp_or_with_edns_larger() {
+async fn truncated_response_is_complete_over_tcp_and_larger_with_edns() {
     let (server, _table) = start(&[]);
     let mut tasks = query("tasks.web.", RecordType::A);
     let plain = query_udp(server.local_addr(), 11, &tasks).await;
     assert!(plain.metadata.truncation && !plain.answers.is_empty());
     let mut stream = connect(server.local_addr(), 11).await;
-    let whole = query_tcp(&mut stream, &tasks).await;
-    assert_eq!((whole.metadata.truncation, whole.answers.len()), (false, 100));
+    let complete = query_tcp(&mut stream, &tasks).await;
+    assert_eq!(
+        (complete.metadata.truncation, complete.answers.len()),
+        (false, 100)
+    );
     let mut edns = Edns::new();
     edns.set_max_payload(1232);
     tasks.set_edns(edns);
@@ -219,7 +222,7 @@ async fn a_truncated_answer_is_whole_over_tcp_or_with_edns_larger() {
 }
 
 #[tokio::test]
-async fn a_new_table_answers_at_once() {
+async fn new_table_applies_immediately() {
     let (server, table_sender) = start(&[]);
     let web = query("web.", RecordType::A);
     assert_eq!(query_udp(server.local_addr(), 11, &web).await.answers.len(), 1);
@@ -238,7 +241,7 @@ async fn a_new_table_answers_at_once() {
 }
 
 #[tokio::test]
-async fn other_names_are_forwarded_and_kept_for_a_while() {
+async fn unknown_names_are_forwarded_and_cached() {
     let (address, count) = upstream().await;
     // The first upstream is dead: its port responds with ICMP at once.
     let dead = UdpSocket::bind((loopback(55), 0))
@@ -267,22 +270,22 @@ async fn other_names_are_forwarded_and_kept_for_a_while() {
 }
 
 #[tokio::test]
-async fn other_servers_are_asked_at_once_and_what_the_former_said_is_forgotten() {
+async fn changing_upstreams_applies_immediately_and_clears_cache() {
     let ((first, first_count), (second, second_count)) = (upstream().await, upstream().await);
     let (servers, receiver) = watch::channel(vec![first]);
     let (server, _table) = start_with(receiver);
     let question = query("example.com.", RecordType::A);
     let count = |count: &AtomicUsize| count.load(Ordering::Relaxed);
-    for wanted in [(1, 0), (1, 1)] {
+    for expected in [(1, 0), (1, 1)] {
         query_udp(server.local_addr(), 11, &question).await;
-        assert_eq!((count(&first_count), count(&second_count)), wanted);
+        assert_eq!((count(&first_count), count(&second_count)), expected);
         servers.send_replace(vec![second]);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
+async fn unknown_names_go_to_container_resolver() {
     let ((own, own_count), (node_s, node_s_count)) = (upstream().await, upstream().await);
     let (server, table_sender) = start(&[node_s]);
     let mut table = table();
@@ -317,7 +320,7 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
 }
 
 #[tokio::test]
-async fn upstream_is_asked_over_tcp_when_udp_does_not_do() {
+async fn upstream_query_falls_back_to_tcp() {
     let (address, _count) = upstream().await;
     let (server, _table) = start(&[address]);
     for name in ["big.example.com.", "fold.example.com."] {
@@ -328,7 +331,7 @@ async fn upstream_is_asked_over_tcp_when_udp_does_not_do() {
 }
 
 #[tokio::test]
-async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
+async fn silent_upstream_times_out_without_blocking_others() {
     let silent = UdpSocket::bind((loopback(56), 0)).await.unwrap();
     let (server, _table) = start(&[silent.local_addr().unwrap()]);
     let at = server.local_addr();
@@ -356,7 +359,7 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn containers_that_wait_for_a_silent_server_leave_room_for_others() {
+async fn pending_upstream_queries_do_not_starve_other_clients() {
     let (address, _count) = upstream().await;
     let (server, _table) = start(&[address]);
     let at = server.local_addr();
@@ -374,7 +377,7 @@ async fn containers_that_wait_for_a_silent_server_leave_room_for_others() {
 }
 
 #[tokio::test]
-async fn idle_connections_of_many_containers_keep_nobody_out() {
+async fn idle_connections_of_many_containers_do_not_block_clients() {
     let (server, _table) = start(&[]);
     let web = query("web.", RecordType::A);
     let mut open = Vec::new();
@@ -386,7 +389,7 @@ async fn idle_connections_of_many_containers_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
+async fn connections_are_limited_per_client_and_closed_on_garbage() {
     let (server, _table) = start(&[]);
     let mut open = Vec::new();
     for _ in 0..32 {
@@ -415,7 +418,7 @@ async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
 }
 
 #[tokio::test]
-async fn a_stopped_server_gives_its_address_back() {
+async fn stopped_server_releases_its_address() {
     let (server, _sender) = start(&[]);
     let at = server.local_addr();
     let mut stream = connect(at, 11).await;

@@ -1,5 +1,5 @@
 # A Compose project with a build, PostgreSQL, a migration and secrets. It needs no registry of your own.
-# Set the passwords in .env, and run in this folder:
+# Set the passwords in .env, and run in this directory:
 #   skep stack deploy
 name: shop
 services:

@@ -7,27 +7,27 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus reads no manager of the swarm
+          summary: Prometheus scrapes no manager of the swarm
           description: >-
-            The other alerts are silent meanwhile. 'skep status' on a manager says whether it works, 'skep metrics' whether it serves metrics.
+            The other alerts cannot fire until then. 'skep status' on a manager shows whether it works, 'skep metrics' whether it serves metrics.
       - alert: SkepNoLeader
         expr: max(skep_raft_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The swarm takes no changes and replaces no tasks, because it has no leader
+          summary: The swarm accepts no changes and replaces no tasks, because it has no leader
           description: >-
-            Containers go on. Start the managers that are down: more than half of all managers must answer. 'skep status' on a manager names those
-            that do not. If they will not return, see docs/guides/disaster-recovery.md.
+            Containers keep running. Start the managers that are down: more than half of all managers must be reachable. 'skep status' on a manager names those
+            that are not. If they will not return, see docs/guides/disaster-recovery.md.
       - alert: SkepManagersAtTheLimit
         expr: >-
           max(skep_managers_spare) == 0 and max(skep_managers_answering) < max(skep_managers) and max(skep_raft_has_leader) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: If one more manager fails, the swarm takes no changes
+          summary: If one more manager fails, the swarm accepts no changes
           description: >-
-            'skep status' on a manager names those that do not answer. Start them, or make others managers with 'docker node promote'.
+            'skep status' on a manager names those that do not respond. Start them, or promote other nodes with 'docker node promote'.
       - alert: SkepNodeDown
         expr: max by (node) (skep_node_ready) == 0 unless on (node) max by (node) (skep_node_troubled) == 1
         for: 2m
@@ -35,14 +35,14 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} is down"
           description: >-
-            Its tasks run on other nodes if they may. If the host is up, 'skep doctor' on it says why the managers do not hear it.
+            Its tasks run on other nodes if they may. If the host is up, 'skep doctor' on it shows why it cannot reach the managers.
       - alert: SkepNodeTroubled
         expr: max by (node) (skep_node_troubled) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Something does not work on node {{ $labels.node }}"
-          description: "It may get no new tasks. 'skep doctor' on it says what is wrong and what helps."
+          description: "It may get no new tasks. 'skep doctor' on it shows the problem and how to fix it."
       # Each task that an update replaces is away for a while.
       - alert: SkepServiceLacksTasks
         expr: >-
@@ -53,7 +53,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Service {{ $labels.service }} lacks tasks: it runs {{ $value }}"
-          description: "'skep explain {{ $labels.service }}' says why."
+          description: "'skep explain {{ $labels.service }}' shows why."
       # More than the death of a node causes.
       - alert: SkepServiceFails
         expr: >-
@@ -61,7 +61,7 @@ groups:
           > clamp_min(2 * max by (service) (skep_service_tasks_wanted), 5)
         labels: {severity: warning}
         annotations:
-          summary: "Tasks of service {{ $labels.service }} fail again and again"
+          summary: "Tasks of service {{ $labels.service }} keep failing"
           description: "'docker service ps --no-trunc {{ $labels.service }}' shows their errors."
       - alert: SkepUpdateFailed
         expr: max by (service) (skep_service_update_failed) == 1
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last run of service {{ $labels.service }} failed or was missed"
-          description: "'skep cron history {{ $labels.service }}' says why. 'skep cron run {{ $labels.service }}' runs it now."
+          description: "'skep cron history {{ $labels.service }}' shows why. 'skep cron run {{ $labels.service }}' runs it now."
       # A third of their life is left when certificates are renewed.
       - alert: SkepCertificateEnds
         expr: >-
@@ -85,9 +85,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The gateway's certificate for {{ $labels.names }} ends in {{ $value | humanizeDuration }}"
+          summary: "The gateway's certificate for {{ $labels.names }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            'skep gateway certificate ls' says why there is no new one. If the certificate is your own, replace it with 'skep gateway certificate set'.
+            'skep gateway certificate ls' shows why there is no new one. If the certificate is your own, replace it with 'skep gateway certificate set'.
       # A fifth of its life is left at least when a node renews its certificate.
       - alert: SkepNodeCertificateEnds
         expr: >-
@@ -96,8 +96,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of node {{ $labels.instance }} ends in {{ $value | humanizeDuration }}, and it got no new one"
-          description: "'skep doctor' on the node says why. Most likely, it does not reach TCP port 2377 of the managers."
+          summary: "The certificate of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}, and was not renewed"
+          description: "'skep doctor' on the node shows why. Most likely, it does not reach TCP port 2377 of the managers."
       - alert: SkepDiskNearlyFull
         expr: >-
           min by (instance) (skep_node_filesystem_available_bytes < clamp_max(skep_node_filesystem_size_bytes / 10, 5 * 1024 ^ 3))
@@ -123,7 +123,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the memory is free on {{ $labels.instance }}"
-          description: "The kernel ends processes when nothing is left. 'skep stats' shows what each task needs; '--limit-memory' limits it."
+          description: "The kernel kills processes when nothing is left. 'skep stats' shows what each task needs; '--limit-memory' limits it."
       - alert: SkepProcessorsBusy
         expr: rate(skep_node_cpu_seconds_total[5m]) / last_over_time(skep_node_cpus[5m]) > 0.9
         for: 15m
@@ -138,11 +138,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops {{ $value | humanize }} packets a second ({{ $labels.reason }})"
-          description: "'skep net drops' on that node says what it means, 'skep flows --verdict dropped' whose packets they are."
+          description: "'skep net drops' on that node explains the reason, 'skep flows --verdict dropped' whose packets they are."
       # Two nodes held it within five minutes.
       - alert: SkepFloatingIpMoved
         expr: count by (address) (last_over_time(skep_floating_ip_held_since_timestamp_seconds[5m])) > 1
         labels: {severity: info}
         annotations:
           summary: "Another node holds the floating IP {{ $labels.address }} now"
-          description: "'skep floating-ip ls' says which, and why."
+          description: "'skep floating-ip ls' shows which, and why."

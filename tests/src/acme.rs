@@ -41,8 +41,8 @@ pub struct AcmeEndpoints {
 
 /// Serves until it is dropped.
 pub struct AcmeServer {
-    place: AcmeEndpoints,
-    folder: PathBuf,
+    endpoints: AcmeEndpoints,
+    dir: PathBuf,
     roots: String,
     programs: Vec<Child>,
 }
@@ -53,8 +53,8 @@ impl AcmeServer {
     ///
     /// # Errors
     /// If the programs are not installed (`cargo xtask setup`), or do not serve.
-    pub fn start(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
-        Self::start_with(place, false, run)
+    pub fn start(endpoints: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+        Self::start_with(endpoints, false, run)
     }
 
     /// As [`AcmeServer::start`], with BIND on port 53 of the server's address. No host name leads to the
@@ -62,42 +62,46 @@ impl AcmeServer {
     ///
     /// # Errors
     /// If the programs are not installed, or do not serve.
-    pub fn start_with_bind(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
-        Self::start_with(place, true, run)
+    pub fn start_with_bind(endpoints: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+        Self::start_with(endpoints, true, run)
     }
 
-    fn start_with(place: AcmeEndpoints, has_bind: bool, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+    fn start_with(
+        endpoints: AcmeEndpoints,
+        has_bind: bool,
+        run: impl Fn(&str) -> Command,
+    ) -> Result<AcmeServer> {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = target_dir().join(format!("acme-{}-{number}", std::process::id()));
-        fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+        let dir = target_dir().join(format!("acme-{}-{number}", std::process::id()));
+        fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
         let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new([place.address.to_string()])?.self_signed(&key)?;
+        let certificate = CertificateParams::new([endpoints.address.to_string()])?.self_signed(&key)?;
         let mut server = AcmeServer {
-            place,
-            folder,
+            endpoints,
+            dir,
             roots: certificate.pem(),
             programs: Vec::new(),
         };
         let certificate = server.write("cert.pem", &server.roots)?;
         let key = server.write("key.pem", &key.serialize_pem())?;
-        let at = |port: u16| format!("{}:{port}", place.address);
+        let at = |port: u16| format!("{}:{port}", endpoints.address);
         let config = json!({"pebble": {
             "listenAddress": at(PORT),
             "managementListenAddress": at(MANAGEMENT_PORT),
             "certificate": certificate,
             "privateKey": key,
-            "httpPort": place.http,
-            "tlsPort": place.https,
+            "httpPort": endpoints.http,
+            "tlsPort": endpoints.https,
         }});
         let config = server.write("config.json", &config.to_string())?;
         let (dns, dns_port) = match has_bind {
-            true => (bind::command(&server.folder, place.address, &run)?, bind::PORT),
-            false => (static_dns(place, &run), DNS_PORT),
+            true => (bind::command(&server.dir, endpoints.address, &run)?, bind::PORT),
+            false => (static_dns(endpoints, &run), DNS_PORT),
         };
         server.spawn("dns", dns)?;
         if has_bind {
-            until("BIND", START_TIMEOUT, || bind::is_ready(place.address, &run))
+            until("BIND", START_TIMEOUT, || bind::is_ready(endpoints.address, &run))
                 .with_context(|| server.dns_log())?;
         }
         let mut pebble = run("pebble");
@@ -122,7 +126,7 @@ impl AcmeServer {
 
     /// The address for `skep.gateway.acme`.
     pub fn url(&self) -> String {
-        format!("https://{}:{PORT}/dir", self.place.address)
+        format!("https://{}:{PORT}/dir", self.endpoints.address)
     }
 
     /// Returns the root certificates in PEM, for `skep.gateway.acme-ca`.
@@ -132,17 +136,17 @@ impl AcmeServer {
 
     /// Returns the server's output so far: each request, and the result of each validation.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("pebble.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("pebble.log")).unwrap_or_default()
     }
 
     /// Returns the DNS server's output so far.
     pub fn dns_log(&self) -> String {
-        fs::read_to_string(self.folder.join("dns.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("dns.log")).unwrap_or_default()
     }
 
     /// The file with the TSIG key that may update BIND's zones.
     pub fn key_file(&self) -> PathBuf {
-        self.folder.join(bind::KEY_FILE)
+        self.dir.join(bind::KEY_FILE)
     }
 
     /// Returns the values of all TXT records in one of BIND's zones, each with quotes.
@@ -150,19 +154,19 @@ impl AcmeServer {
     /// # Errors
     /// If BIND does not respond.
     pub fn txt_values(&self, zone: &str, run: impl Fn(&str) -> Command) -> Result<Vec<String>> {
-        let records = bind::dig(self.place.address, [zone, "AXFR"], run)?;
+        let records = bind::dig(self.endpoints.address, [zone, "AXFR"], run)?;
         let values = records.lines().filter(|line| line.starts_with('"'));
         Ok(values.map(str::to_string).collect())
     }
 
     fn write(&self, name: &str, text: &str) -> Result<PathBuf> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
         Ok(path)
     }
 
     fn spawn(&mut self, name: &str, mut command: Command) -> Result<()> {
-        let path = self.folder.join(format!("{name}.log"));
+        let path = self.dir.join(format!("{name}.log"));
         let log = File::create(&path).with_context(|| format!("make {}", path.display()))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let line = command::describe(&command);
@@ -178,15 +182,15 @@ impl AcmeServer {
     fn is_listening(&self, sockets: &str) -> bool {
         let own = format!(
             "{:08X}:{PORT:04X} 00000000:0000 0A",
-            u32::from_le_bytes(self.place.address.octets())
+            u32::from_le_bytes(self.endpoints.address.octets())
         );
         sockets.contains(&own)
     }
 }
 
 /// A DNS server that resolves every name to one address.
-fn static_dns(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Command {
-    let at = |port: u16| format!("{}:{port}", place.address);
+fn static_dns(endpoints: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Command {
+    let at = |port: u16| format!("{}:{port}", endpoints.address);
     let mut dns = run("pebble-challtestsrv");
     dns.args(["-dns01", &at(DNS_PORT), "-management", &at(DNS_PORT + 1)]);
     dns.args([
@@ -199,7 +203,7 @@ fn static_dns(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Command {
         "-defaultIPv6",
         "",
     ]);
-    dns.args(["-defaultIPv4", &place.names_lead_to.to_string()]);
+    dns.args(["-defaultIPv4", &endpoints.names_lead_to.to_string()]);
     dns
 }
 
@@ -217,8 +221,8 @@ impl Drop for AcmeServer {
                 eprintln!("end of the ACME server: {error}");
             }
         }
-        if let Err(error) = fs::remove_dir_all(&self.folder) {
-            eprintln!("remove {}: {error}", self.folder.display());
+        if let Err(error) = fs::remove_dir_all(&self.dir) {
+            eprintln!("remove {}: {error}", self.dir.display());
         }
     }
 }

@@ -50,8 +50,8 @@ impl ArpWatcher {
             "cd /proc/sys/net/ipv4/neigh/eth0 && echo 20 >retrans_time_ms && echo 1000000 >mcast_solicit";
         for command in [["nft", rules].as_slice(), &["sh", "-c", settings]] {
             let output = space.command(command[0]).args(&command[1..]).output()?;
-            let said = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.success(), "{command:?}: {said}");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.success(), "{command:?}: {stderr}");
         }
         Ok(Self { space, testbox })
     }
@@ -91,14 +91,17 @@ impl ArpCapture {
 const ALTERNATION_WINDOW_MS: u128 = 200;
 
 /// Returns the longest time during which more than one interface responded for the same address.
-pub fn longest_overlap_ms(heard: &[ArpClaim]) -> u128 {
-    let addresses: BTreeSet<Ipv4Addr> = heard.iter().map(|claim| claim.address).collect();
+pub fn longest_overlap_ms(captured: &[ArpClaim]) -> u128 {
+    let addresses: BTreeSet<Ipv4Addr> = captured.iter().map(|claim| claim.address).collect();
     let overlaps = addresses.iter().map(|address| {
-        let claims: Vec<&ArpClaim> = heard.iter().filter(|claim| claim.address == *address).collect();
-        let turns = claims.windows(2).filter(|pair| pair[0].mac != pair[1].mac);
+        let claims: Vec<&ArpClaim> = captured
+            .iter()
+            .filter(|claim| claim.address == *address)
+            .collect();
+        let alternations = claims.windows(2).filter(|pair| pair[0].mac != pair[1].mac);
         let mut longest = 0;
         let mut group: Option<(u128, u128)> = None;
-        for at in turns.map(|pair| pair[1].unix_ms) {
+        for at in alternations.map(|pair| pair[1].unix_ms) {
             group = match group {
                 Some((first, last)) if at.saturating_sub(last) <= ALTERNATION_WINDOW_MS => Some((first, at)),
                 _ => Some((at, at)),
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_answers_in_turn_overlap() {
+    fn only_alternating_arp_replies_count_as_overlap() {
         let clean = arp_claims(&[(0, 1), (20, 1), (40, 2), (60, 2), (2000, 1), (2020, 1)]);
         assert_eq!(longest_overlap_ms(&clean), 0);
         let both = arp_claims(&[(0, 1), (20, 2), (25, 1), (40, 2), (45, 1), (60, 2), (80, 2)]);

@@ -63,7 +63,7 @@ impl Reply {
                 self.detail
             );
         }
-        serde_json::from_str(&self.body).with_context(|| format!("answer {:?}", self.body))
+        serde_json::from_str(&self.body).with_context(|| format!("response {:?}", self.body))
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_under_way_are_forgiven() {
+    fn only_in_flight_failures_are_ignored() {
         let replies = [
             failed(900, "timeout"),
             failed(995, "timeout"),

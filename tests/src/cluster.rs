@@ -225,7 +225,7 @@ impl Builder {
 
     /// Starts everything, the nodes in parallel. After an error nothing is left.
     pub fn build(mut self) -> Result<Cluster> {
-        let begin = Instant::now();
+        let start_time = Instant::now();
         let agent = if self.agent {
             Some(self.binary.take().map_or_else(agent_binary, Ok)?)
         } else {
@@ -234,7 +234,7 @@ impl Builder {
         let testbox = testbox::build().context("build skep-testbox")?;
         let images = images::archive(&testbox).context("make the test images")?;
         let run = Run::begin(&self.label)?;
-        let result = self.start(&run, agent, testbox, images, begin);
+        let result = self.start(&run, agent, testbox, images, start_time);
         if result.is_err() {
             run.remove()?;
         }
@@ -247,7 +247,7 @@ impl Builder {
         agent: Option<PathBuf>,
         testbox: PathBuf,
         images: PathBuf,
-        begin: Instant,
+        start_time: Instant,
     ) -> Result<Cluster> {
         let engine = self.engine.map_or_else(Engine::from_env, Ok)?;
         let engine_version = engine.version()?;
@@ -296,7 +296,7 @@ impl Builder {
             settings,
             switch,
             engine_version,
-            built_in: begin.elapsed(),
+            built_in: start_time.elapsed(),
             kept: false,
         })
     }

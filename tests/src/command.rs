@@ -108,7 +108,7 @@ pub fn run_showing(
     show: &(dyn Fn(&str) + Sync),
 ) -> Result<Output> {
     let line = describe(command);
-    let begin = Instant::now();
+    let start = Instant::now();
     let deadline = crate::wait::scale_timeout(deadline);
     // The command gets its own process group, so that its children are killed with it at the deadline.
     command
@@ -128,7 +128,7 @@ pub fn run_showing(
             if let Some(status) = child.try_wait()? {
                 return anyhow::Ok(status);
             }
-            if begin.elapsed() > deadline && !timed_out {
+            if start.elapsed() > deadline && !timed_out {
                 timed_out = true;
                 killpg(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGKILL)?;
             }
@@ -143,7 +143,7 @@ pub fn run_showing(
         code,
         stdout,
         stderr,
-        took: begin.elapsed(),
+        took: start.elapsed(),
     };
     if timed_out {
         bail!("no end within {deadline:?}, killed: {output}");
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_hangs_is_killed_with_its_children() {
-        let begin = Instant::now();
+    fn hung_command_is_killed_with_its_children() {
+        let start = Instant::now();
         let error = run(
             Command::new("sh").args(["-c", "sleep 60; echo"]),
             Duration::from_millis(100),
         )
         .unwrap_err();
         assert!(error.to_string().starts_with("no end within 100ms"), "{error}");
-        assert!(begin.elapsed() < Duration::from_secs(10));
+        assert!(start.elapsed() < Duration::from_secs(10));
     }
 }

@@ -1,4 +1,4 @@
-//! Unpacks packages of Debian testing into a folder, without changing the machine's own packages.
+//! Unpacks packages of Debian testing into a directory, without changing the machine's own packages.
 
 use std::fs;
 use std::path::{Path, PathBuf};

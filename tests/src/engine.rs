@@ -137,7 +137,7 @@ pub fn install_newest() -> Result<()> {
 fn find_program(tree: &Path, name: &str) -> Result<PathBuf> {
     let program = ["usr/bin", "usr/sbin", "usr/libexec/docker"]
         .into_iter()
-        .map(|folder| tree.join(folder).join(name))
+        .map(|dir| tree.join(dir).join(name))
         .find(|path| path.is_file() && !path.is_symlink())
         .with_context(|| format!("the packages of Debian testing have no {name}"))?;
     command::run(Command::new(&program).arg("-v"), TIMEOUT)?

@@ -1,4 +1,4 @@
-//! Builds the test images `busybox`, `skep-test` and `databases` without a registry. Also fills the folder
+//! Builds the test images `busybox`, `skep-test` and `databases` without a registry. Also fills the directory
 //! from which the test registry serves images.
 //!
 //! `busybox:latest` contains Debian's static busybox with all its applets. `skep-test:latest` adds
@@ -21,9 +21,9 @@ const BUSYBOX: &str = "/bin/busybox";
 
 /// Returns the path of the image archive. Rebuilds the archive if busybox or `testbox` has changed.
 pub fn archive(testbox: &Path) -> Result<PathBuf> {
-    /// The threads of a process share the folder in which the archive is made.
+    /// The threads of a process share the directory in which the archive is made.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock();
+    let _guard = ONE_AT_A_TIME.lock();
     if !Path::new(BUSYBOX).exists() {
         bail!("{BUSYBOX} is missing: run `cargo xtask setup` (package busybox-static)");
     }
@@ -83,9 +83,9 @@ fn make_databases(work: &Path) -> Result<PathBuf> {
     Ok(archive)
 }
 
-fn is_newer(made: &Path, source: &Path) -> bool {
+fn is_newer(output: &Path, source: &Path) -> bool {
     let modified = |path: &Path| fs::metadata(path).and_then(|data| data.modified()).ok();
-    matches!((modified(made), modified(source)), (Some(made), Some(source)) if made > source)
+    matches!((modified(output), modified(source)), (Some(output), Some(source)) if output > source)
 }
 
 fn make(work: &Path, testbox: &Path) -> Result<()> {

@@ -67,12 +67,12 @@ impl Machines {
     /// Boots a machine for each of `memory` (bytes; 0: no limit). All of them have Docker and the test
     /// images.
     pub fn boot(memory: &[u64]) -> Result<Self> {
-        let begin = Instant::now();
+        let start_time = Instant::now();
         let tree = rootfs::make().context("make the tree of files")?;
         let testbox = testbox::build().context("build skep-testbox")?;
         let images = images::archive(&testbox).context("make the test images")?;
         let run = Run::begin("machines")?;
-        let result = Self::boot_in(&run, &tree, &testbox, &images, memory, begin);
+        let result = Self::boot_in(&run, &tree, &testbox, &images, memory, start_time);
         if result.is_err() {
             run.remove()?;
         }
@@ -85,7 +85,7 @@ impl Machines {
         testbox: &Path,
         images: &Path,
         memory: &[u64],
-        begin: Instant,
+        start_time: Instant,
     ) -> Result<Self> {
         let switch = Arc::new(Namespaces::start(testbox, "switch", &[], false)?);
         run.add_process(switch.init())?;
@@ -121,7 +121,7 @@ impl Machines {
             }
             Ok(())
         })?;
-        machines.built_in = begin.elapsed();
+        machines.built_in = start_time.elapsed();
         Ok(machines)
     }
 

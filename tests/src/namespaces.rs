@@ -20,7 +20,7 @@ pub struct Namespaces {
     init: Process,
     /// The `unshare` that waits for the first process. Its standard input is the pipe that keeps the first
     /// process alive, so both exit with the harness.
-    holder: Mutex<Child>,
+    unshare: Mutex<Child>,
 }
 
 impl Namespaces {
@@ -53,15 +53,15 @@ impl Namespaces {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .process_group(0);
-        let mut holder = command
+        let mut unshare = command
             .spawn()
             .with_context(|| format!("start namespaces of {name}: unshare"))?;
         let mut line = String::new();
-        if let Some(stdout) = holder.stdout.take() {
+        if let Some(stdout) = unshare.stdout.take() {
             BufReader::new(stdout).read_line(&mut line)?;
         }
         let Ok(pid) = line.trim().parse() else {
-            let output = holder.wait_with_output()?;
+            let output = unshare.wait_with_output()?;
             bail!(
                 "first process of {name}: {}",
                 String::from_utf8_lossy(&output.stderr).trim()
@@ -71,7 +71,7 @@ impl Namespaces {
         Ok(Self {
             name: name.to_string(),
             init,
-            holder: Mutex::new(holder),
+            unshare: Mutex::new(unshare),
         })
     }
 
@@ -111,8 +111,8 @@ impl Namespaces {
             kill(Pid::from_raw(self.init.pid), Signal::SIGKILL)
                 .with_context(|| format!("kill {}", self.name))?;
         }
-        let mut holder = self.holder.lock();
-        holder
+        let mut unshare = self.unshare.lock();
+        unshare
             .wait()
             .with_context(|| format!("wait for the end of {}", self.name))?;
         Ok(())

@@ -76,8 +76,8 @@ fn disable_bridge_netfilter(switch: &Namespaces) -> Result<()> {
     let off =
         "cd /proc/sys/net/bridge 2>/dev/null || exit 0; for name in bridge-nf-call-*; do echo 0 >$name; done";
     let output = switch.command("sh").args(["-ec", off]).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "firewall of the switch: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "firewall of the switch: {stderr}");
     Ok(())
 }
 

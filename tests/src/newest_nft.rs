@@ -25,7 +25,7 @@ pub fn install() -> Result<()> {
     install_in(&target_dir(), &debian_testing::host_architecture()?)
 }
 
-/// Installs the newest `nft` into the folder `target`. `architecture` is Debian's name for the processor,
+/// Installs the newest `nft` into the directory `target`. `architecture` is Debian's name for the processor,
 /// such as `arm64`.
 pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let tree = debian_testing::unpack(&["nftables"], architecture, &target.join("nft/tree"))?;
@@ -34,9 +34,9 @@ pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let tree = command::quote(&tree.to_string_lossy());
     // This file is written last, because it marks the installation as complete.
     let program = dir.join("nft");
-    let made = dir.join("nft.new");
+    let temporary = dir.join("nft.new");
     let script = format!("#!/bin/sh\nexec chroot {tree} /usr/sbin/nft \"$@\"\n");
-    fs::write(&made, script).with_context(|| format!("write {}", made.display()))?;
-    fs::set_permissions(&made, fs::Permissions::from_mode(0o755))?;
-    fs::rename(&made, &program).with_context(|| format!("write {}", program.display()))
+    fs::write(&temporary, script).with_context(|| format!("write {}", temporary.display()))?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755))?;
+    fs::rename(&temporary, &program).with_context(|| format!("write {}", program.display()))
 }

@@ -185,7 +185,7 @@ impl Node {
         let dockerd = self.spawn_dockerd(&*self.space()?)?;
         self.live.lock().as_mut().context("node is off")?.dockerd = dockerd;
         // The old socket file still exists, so only a response shows that dockerd is up.
-        wait::until("an answer of dockerd", START_TIMEOUT, || {
+        wait::until("a response from dockerd", START_TIMEOUT, || {
             Ok(self.engine(&["version"])?.success().then_some(()))
         })?;
         done
@@ -283,7 +283,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the agent and waits until its socket answers.
+    /// Starts the agent and waits until its socket responds.
     pub fn start_agent(&self) -> Result<()> {
         let space = self.space()?;
         let agent = self.spawn_agent(&space)?;
@@ -477,9 +477,9 @@ impl Node {
             .with_context(|| format!("start {program} on {}", self.name))
     }
 
-    /// Waits until `GET /_ping` is answered with 200, or the program ended.
+    /// Waits until `GET /_ping` returns 200, or the program ended.
     fn wait_for(&self, program: &str, socket: &Path) -> Result<()> {
-        wait::until(&format!("{program} answers"), START_TIMEOUT, || {
+        wait::until(&format!("{program} responds"), START_TIMEOUT, || {
             if let Some(live) = self.live.lock().as_mut() {
                 let child = if program == "agent" {
                     live.agent.as_mut()

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn who_waits_for_a_paused_process_sees_its_end() -> Result<()> {
+    fn parent_of_paused_process_sees_its_exit() -> Result<()> {
         for _ in 0..20 {
             let mut nsenter = Command::new("nsenter")
                 .args(["--pid=/proc/self/ns/pid", "--", "sleep", "60"])

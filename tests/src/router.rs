@@ -1,7 +1,7 @@
 //! A router between the client and the nodes, for tests in which all nodes have the same address (ECMP).
 //!
 //! The client has a second address. That address is in a separate network behind the router. The router
-//! hashes each flow to one node, as a router with BGP or static routes would. A test can tell the router to
+//! hashes each flow to one node, as a router with BGP or static routes would. A test can make the router
 //! stop using a node.
 
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! Removes the processes, folders, cgroups and mount points of a test run. This happens at the end of the run
-//! or on Ctrl-C. If the run was killed, the next run cleans up.
+//! Removes the processes, directories, cgroups and mount points of a test run. This happens at the end of the
+//! run or on Ctrl-C. If the run was killed, the next run cleans up.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -121,10 +121,10 @@ impl Run {
 
     /// Ensures that `path` exists as a mount point. If a run created it, the last run removes it.
     pub fn mount_point(&self, path: &Path) -> Result<()> {
-        let made = others(&self.directory)
+        let created = others(&self.directory)
             .iter()
             .any(|record| record.mount_points.contains(path));
-        if made || !path.exists() {
+        if created || !path.exists() {
             self.change(|record| record.mount_points.insert(path.to_path_buf()))?;
             fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
         }
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_told_from_another_of_the_same_number() {
+    fn detects_pid_reuse() {
         let me = Process::from_pid(i32::try_from(std::process::id()).unwrap()).unwrap();
         assert!(me.is_alive());
         assert!(

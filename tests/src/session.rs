@@ -74,8 +74,8 @@ pub struct Sessions {
     load: Background,
 }
 
-/// The command that tells a program in a container to end, until that command has run. The docker CLI passes
-/// no signal on to `exec`.
+/// The command that signals a program in a container to end, until that command has run. The docker CLI
+/// passes no signal on to `exec`.
 struct StopCommand(Mutex<Option<Command>>);
 
 impl StopCommand {
@@ -117,14 +117,14 @@ impl Sessions {
         self.load.output()?.lines().map(parse).collect()
     }
 
-    /// Tells the sessions to end now, each with a last exchange. Does nothing if all have ended.
+    /// Signals the sessions to end now, each with a last exchange. Does nothing if all have ended.
     pub fn end(&self) -> Result<()> {
         if let Some(inside) = &self.inside {
             return inside.end();
         }
         match self.load.terminate() {
             Err(_) if !self.load.is_running() => Ok(()),
-            told => told,
+            result => result,
         }
     }
 
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_stand_before_the_summary() {
+    fn parses_failures_before_the_summary() {
         let text = r#"{"n":7,"unix_ms":5,"ms":1.5,"error":"refused","detail":"Connection refused"}
 {"connects":400,"failed":1,"slowest_ms":1012.5,"slowest_unix_ms":9,"late":3}"#;
         let report = connected(text).unwrap();
@@ -416,16 +416,16 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_told_apart_by_when_they_were() {
+    fn gaps_are_split_by_time_window() {
         let line = r#"{"longest_gap_ms":900,"gap_began_unix_ms":3000,"gaps":[[100,50],[990,380],[3000,900]],"asked":9,"answered":9,"refused":0}"#;
-        let answered: AvailabilityReport = parse(line).unwrap();
-        assert_eq!(answered.gaps[1], Gap(990, 380));
-        assert_eq!(answered.longest_over(1000, 1400), (380, 900));
-        assert_eq!(answered.longest_over(2000, 2500), (0, 900));
+        let report: AvailabilityReport = parse(line).unwrap();
+        assert_eq!(report.gaps[1], Gap(990, 380));
+        assert_eq!(report.longest_over(1000, 1400), (380, 900));
+        assert_eq!(report.longest_over(2000, 2500), (0, 900));
     }
 
     #[test]
-    fn a_sessions_line_is_read() {
+    fn parses_session_line() {
         let line = r#"{"kind":"stream","n":0,"ok":false,"error":"reset","task":"abc","opened_unix_ms":1,"ended_unix_ms":2,"port":3,"requests":4,"exchanges":4,"bytes":5,"longest_gap_ms":6,"gap_began_unix_ms":7,"changed":0,"client_stalled_ms":0}"#;
         let session: Session = parse(line).unwrap();
         assert_eq!(

@@ -15,7 +15,7 @@ const MARKER: &str = "\"client_port\"";
 pub struct CaptureStats {
     /// Frames of any kind.
     pub frames: u64,
-    /// Frames in which a response of the test server is readable, with any encapsulation.
+    /// Frames in which a response from the test server is readable, with any encapsulation.
     pub readable: u64,
 }
 
@@ -36,9 +36,9 @@ impl Sniffer {
     pub fn stop(self) -> Result<CaptureStats> {
         self.0.terminate()?;
         let text = self.0.output()?;
-        let heard: CaptureStats =
+        let stats: CaptureStats =
             serde_json::from_str(text.trim()).with_context(|| format!("listener: {text:?}"))?;
-        ensure!(heard.frames > 0, "nothing passed the switch");
-        Ok(heard)
+        ensure!(stats.frames > 0, "nothing passed the switch");
+        Ok(stats)
     }
 }

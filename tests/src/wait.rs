@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for
+/// The environment variable with an integer that multiplies all waits and the deadlines of commands, for
 /// emulated processors.
 pub const SLOWNESS_VAR: &str = "SKEP_TEST_SLOWNESS";
 
@@ -50,21 +50,21 @@ fn poll<T>(
     deadline: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
-    let begin = Instant::now();
+    let start = Instant::now();
     let deadline = scale_timeout(deadline);
     loop {
         let last = match probe() {
-            Ok(Some(value)) => return Ok((value, begin.elapsed())),
+            Ok(Some(value)) => return Ok((value, start.elapsed())),
             Ok(None) => None,
             Err(error) => Some(error),
         };
-        if begin.elapsed() >= deadline {
+        if start.elapsed() >= deadline {
             match last {
                 Some(error) => bail!("{what}: not within {deadline:?}; last: {error:#}"),
                 None => bail!("{what}: not within {deadline:?}"),
             }
         }
-        std::thread::sleep(scale_timeout(pause(begin.elapsed())));
+        std::thread::sleep(scale_timeout(pause(start.elapsed())));
     }
 }
 

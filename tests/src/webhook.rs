@@ -97,8 +97,8 @@ impl Webhook {
             self.taken.lock().push(body);
         }
         let length = text.len();
-        let answer =
+        let response =
             format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{text}");
-        Ok(reader.into_inner().write_all(answer.as_bytes())?)
+        Ok(reader.into_inner().write_all(response.as_bytes())?)
     }
 }

@@ -24,8 +24,8 @@ fn main() -> ExitCode {
         &[
             ("containers_run_on_every_node", containers_run_on_every_node),
             (
-                "nodes_have_names_and_files_of_their_own",
-                nodes_have_names_and_files_of_their_own,
+                "nodes_have_separate_hostnames_and_files",
+                nodes_have_separate_hostnames_and_files,
             ),
             ("the_client_sees_the_nodes", the_client_sees_the_nodes),
             (
@@ -37,23 +37,23 @@ fn main() -> ExitCode {
                 a_node_cut_behind_its_port_keeps_its_carrier,
             ),
             (
-                "sessions_live_through_a_pause_and_show_it",
-                sessions_live_through_a_pause_and_show_it,
+                "sessions_survive_and_measure_a_pause",
+                sessions_survive_and_measure_a_pause,
             ),
             (
-                "the_watcher_hears_who_has_an_address",
-                the_watcher_hears_who_has_an_address,
+                "arp_watcher_finds_the_address_owner",
+                arp_watcher_finds_the_address_owner,
             ),
             ("the_router_spreads_flows", the_router_spreads_flows),
             (
-                "a_killed_node_is_dead_and_starts_again_with_its_disk",
-                a_killed_node_is_dead_and_starts_again_with_its_disk,
+                "killed_node_restarts_with_its_disk",
+                killed_node_restarts_with_its_disk,
             ),
             (
                 "dockers_own_swarm_runs_on_the_nodes",
                 dockers_own_swarm_runs_on_the_nodes,
             ),
-            ("nothing_is_left_of_a_run", nothing_is_left_of_a_run),
+            ("run_is_cleaned_up", run_is_cleaned_up),
         ],
     )
 }
@@ -76,7 +76,7 @@ fn containers_run_on_every_node(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn nodes_have_names_and_files_of_their_own(cluster: &Cluster) -> Result<()> {
+fn nodes_have_separate_hostnames_and_files(cluster: &Cluster) -> Result<()> {
     for node in &cluster.nodes {
         ensure!(node.docker_ok(&["info", "--format", "{{.Name}}"])? == node.name());
         ensure!(node.docker_ok(&["ps", "-aq"])?.is_empty());
@@ -138,7 +138,7 @@ fn a_cut_node_is_unreachable_until_healed(cluster: &Cluster) -> Result<()> {
     cluster.node(2).cut()?;
     ensure!(!reachable(cluster, &address)?);
     cluster.node(2).heal()?;
-    until("node2 answers", TIMEOUT, || {
+    until("node2 responds", TIMEOUT, || {
         Ok(reachable(cluster, &address)?.then_some(()))
     })?;
     Ok(())
@@ -168,11 +168,11 @@ fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
+fn sessions_survive_and_measure_a_pause(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let _server = node.start_testbox(&["serve", "--port", "9000"])?;
     let address = format!("{}:9000", node.address());
-    until("the server answers", TIMEOUT, || {
+    until("the server responds", TIMEOUT, || {
         Ok(cluster.client.get(&format!("http://{address}/"), 1)?[0]
             .ok
             .then_some(()))
@@ -194,13 +194,13 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
     let connects = cluster
         .client
         .start_connects(&address, 100, Duration::from_secs(2))?;
-    let mut answers = None;
+    let mut probe = None;
     node.pause_during(|| {
         // The requests begin during the pause, because a busy machine may take longer to pause the node than
         // they last.
         let host = node.address().to_string();
         let interval = Duration::from_millis(50);
-        answers = Some(cluster.client.start_availability_probe(
+        probe = Some(cluster.client.start_availability_probe(
             &host,
             9000,
             interval,
@@ -210,11 +210,11 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
     let connects = connects.finish()?;
-    let answers = answers.context("the node was not paused")?.finish()?;
+    let report = probe.context("the node was not paused")?.finish()?;
     ensure!(connects.failed == 0 && connects.connects == 200, "{connects:?}");
     ensure!(
-        answers.longest_gap_ms > 350 && answers.answered == answers.asked,
-        "{answers:?}"
+        report.longest_gap_ms > 350 && report.answered == report.asked,
+        "{report:?}"
     );
     for (sessions, (kind, count)) in sessions.into_iter().zip(kinds) {
         let sessions = sessions.stop()?;
@@ -230,7 +230,7 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn the_watcher_hears_who_has_an_address(cluster: &Cluster) -> Result<()> {
+fn arp_watcher_finds_the_address_owner(cluster: &Cluster) -> Result<()> {
     let watcher = ArpWatcher::start(cluster)?;
     let addresses = [1, 2].map(|number| cluster.node(number).address().to_string());
     let both = addresses.each_ref().map(String::as_str);
@@ -240,9 +240,11 @@ fn the_watcher_hears_who_has_an_address(cluster: &Cluster) -> Result<()> {
             .node(3)
             .exec(&["ip", "address", verb, &duplicate, "dev", "eth0"])?
             .ok()?;
-        let heard = watcher.watch(&both, Duration::from_secs(2))?.finish()?;
+        let captured = watcher.watch(&both, Duration::from_secs(2))?.finish()?;
         for (address, owners) in both.into_iter().zip(owners) {
-            let claims = heard.iter().filter(|claim| claim.address.to_string() == address);
+            let claims = captured
+                .iter()
+                .filter(|claim| claim.address.to_string() == address);
             let claims: Vec<ArpClaim> = claims.cloned().collect();
             ensure!(claims.len() > 20, "{address}: only {} responses", claims.len());
             let nodes = claims
@@ -268,7 +270,7 @@ fn the_router_spreads_flows(cluster: &Cluster) -> Result<()> {
     let url = format!("http://{}:9001/", router::ANYCAST_ADDRESS);
     for count in [3, 1] {
         router.spread(&nodes[..count])?;
-        let replies = until("all servers answer", TIMEOUT, || {
+        let replies = until("all servers respond", TIMEOUT, || {
             let replies = cluster.client.get(&url, 60)?;
             Ok((skep_tests::client::count_by_host(&replies)?.len() == count).then_some(replies))
         })?;
@@ -277,7 +279,7 @@ fn the_router_spreads_flows(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_killed_node_is_dead_and_starts_again_with_its_disk(cluster: &Cluster) -> Result<()> {
+fn killed_node_restarts_with_its_disk(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
     node.docker_ok(&["run", "-d", "--name", "old", "busybox", "sleep", "1000"])?;
     let dockerd = node.dockerd()?;
@@ -329,7 +331,7 @@ fn dockers_own_swarm_runs_on_the_nodes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn nothing_is_left_of_a_run(_: &Cluster) -> Result<()> {
+fn run_is_cleaned_up(_: &Cluster) -> Result<()> {
     let cluster = Cluster::builder("left").without_agent().build()?;
     let node = cluster.node(1);
     node.docker_ok(&["run", "-d", "busybox", "sleep", "1000"])?;

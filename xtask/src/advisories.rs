@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_affected_version_is_named_unless_it_is_accepted() {
+    fn affected_version_is_reported_unless_accepted() {
         let file = "```toml\n[advisory]\nid = \"R-1\"\npackage = \"a\"\ndate = \"2026-01-02\"\n\
                     [versions]\npatched = [\">= 1.2.1, < 2\", \"^2.1\"]\nunaffected = [\"< 1\"]\n```\n\n# Title\n";
         let snapshot = summarize(file).unwrap().unwrap();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_snapshot_knows_crates_that_are_no_dependencies_yet() {
+    fn snapshot_covers_crates_outside_the_lock_file() {
         let snapshot = fs::read_to_string(workspace().join(SNAPSHOT_FILE)).unwrap();
         let found = find_problems(&snapshot, &lock("hickory-recursor", "0.25.2"), "").unwrap();
         assert!(

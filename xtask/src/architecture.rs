@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_says_its_architecture() {
+    fn reads_architecture_from_elf_header() {
         let own = Program::from_path(&std::env::current_exe().unwrap()).unwrap();
         assert_eq!(own.architecture, Architecture::NATIVE);
         let arm = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x03\0\xb7\0";

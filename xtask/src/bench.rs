@@ -96,7 +96,7 @@ fn measure_round(cluster: &Cluster) -> Result<()> {
 }
 
 fn measure_baseline(cluster: &Cluster) -> Result<Duration> {
-    let begin = Instant::now();
+    let start = Instant::now();
     let started = std::thread::scope(|scope| {
         let runs: Vec<_> = (0..REPLICAS)
             .map(|number| {
@@ -112,7 +112,7 @@ fn measure_baseline(cluster: &Cluster) -> Result<Duration> {
             .map(|run| run.join().map_err(|_| anyhow::anyhow!("panicked"))?)
             .collect::<Result<Vec<_>>>()
     })?;
-    let took = begin.elapsed();
+    let took = start.elapsed();
     for (node, id) in started {
         node.engine(&["rm", "-f", &id])?.ok()?;
     }
@@ -137,10 +137,10 @@ fn measure_create(cluster: &Cluster, published: bool) -> Result<Duration> {
         arguments.extend(["-p", "8080:80"]);
     }
     arguments.push("skep-test");
-    let begin = Instant::now();
+    let start = Instant::now();
     node.docker_ok(&arguments)?;
     swarm::wait_for_replicas(node, "web", &format!("{REPLICAS}/{REPLICAS}"), TIMEOUT)?;
-    Ok(begin.elapsed())
+    Ok(start.elapsed())
 }
 
 fn measure_replace(cluster: &Cluster) -> Result<Duration> {

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_wrapped_and_whole() {
+    fn wraps_long_text_without_loss() {
         let text = "word ".repeat(100);
         let lines = wrap(&text);
         assert!(lines.iter().all(|line| line.len() <= WIDTH), "{lines:?}");

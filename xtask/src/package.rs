@@ -232,9 +232,9 @@ fn strip_dead_links(text: &str, page: &str, pages: &[String]) -> String {
         let path = resolve(page, path);
         let is_live = target.contains("://") || target.starts_with('#') || pages.contains(&path);
         match output.rfind('[') {
-            Some(begin) if !is_live => {
-                let is_image = output[..begin].ends_with('!');
-                output.replace_range(begin - usize::from(is_image)..=begin, "");
+            Some(start) if !is_live => {
+                let is_image = output[..start].ends_with('!');
+                output.replace_range(start - usize::from(is_image)..=start, "");
             }
             _ => output.push_str(&format!("]({target})")),
         }
@@ -296,22 +296,22 @@ pub fn build_archive(source: &Source, package: &Path) -> Result<PathBuf> {
         .context("the package has a name")?
         .to_string_lossy();
     let name = name.replace('_', "-");
-    let made = &source.output;
+    let output_dir = &source.output;
     let time = source
         .time
         .map(|time| format!("--mtime=@{time}"))
         .unwrap_or_default();
-    let folder = made.join(&name);
-    let archive = made.join(format!("{name}.tar.gz"));
+    let staging = output_dir.join(&name);
+    let archive = output_dir.join(format!("{name}.tar.gz"));
     let script = format!(
-        "rm -rf {folder} && mkdir -p {folder}/scripts && dpkg-deb --extract {package} {folder}/files && \
-         cp -p packaging/install.sh {folder}/ && cp -p packaging/scripts/* {folder}/scripts/ && \
-         tar --create --gzip --owner=0 --group=0 --numeric-owner --sort=name {time} --file={archive} --directory={made} {name} && \
-         rm -r {folder}",
-        folder = quoted(&folder),
+        "rm -rf {staging} && mkdir -p {staging}/scripts && dpkg-deb --extract {package} {staging}/files && \
+         cp -p packaging/install.sh {staging}/ && cp -p packaging/scripts/* {staging}/scripts/ && \
+         tar --create --gzip --owner=0 --group=0 --numeric-owner --sort=name {time} --file={archive} --directory={output_dir} {name} && \
+         rm -r {staging}",
+        staging = quoted(&staging),
         package = quoted(package),
         archive = quoted(&archive),
-        made = quoted(made),
+        output_dir = quoted(output_dir),
     );
     let mut shell = Command::new("sh");
     command::run(shell.current_dir(source.root).args(["-c", &script]), TIMEOUT)?.ok()?;

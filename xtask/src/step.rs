@@ -42,9 +42,9 @@ pub fn run_parallel(jobs: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> R
 /// Runs `work`, and prints its name and duration.
 pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     print_line(&format!("==> {what}"));
-    let begin = Instant::now();
+    let start = Instant::now();
     let result = work();
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = start.elapsed().as_secs_f64();
     match &result {
         Ok(_) => print_line(&format!("    {what}: {seconds:.1} s")),
         Err(_) => print_line(&format!("    {what}: FAILED after {seconds:.1} s")),
@@ -67,7 +67,7 @@ pub fn compile(what: &str, command: &mut Command) -> Result<()> {
 fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) -> Result<()> {
     let line = command::describe(command);
     print_line(&format!("    {line}"));
-    let begin = Instant::now();
+    let start = Instant::now();
     let bar = std::io::stderr().is_terminal().then(spinner).transpose()?;
     let tail = Mutex::new(VecDeque::new());
     let show = |text: &str| {
@@ -84,7 +84,7 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
         let (_end, ended) = mpsc::channel::<()>();
         if bar.is_none() {
             let tail = &tail;
-            scope.spawn(move || print_progress_periodically(what, begin, tail, &ended));
+            scope.spawn(move || print_progress_periodically(what, start, tail, &ended));
         }
         command::run_showing(command, timeout, &show)
     });
@@ -102,7 +102,7 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
     }
     print_line(&format!(
         "    {what}: done in {:.1} s",
-        begin.elapsed().as_secs_f64()
+        start.elapsed().as_secs_f64()
     ));
     Ok(())
 }
@@ -111,18 +111,18 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
 /// little.
 fn print_progress_periodically(
     what: &str,
-    begin: Instant,
+    start: Instant,
     tail: &Mutex<VecDeque<String>>,
     ended: &Receiver<()>,
 ) {
     while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let last = tail.lock().back().cloned();
-        print_progress(what, begin, last.as_deref());
+        print_progress(what, start, last.as_deref());
     }
 }
 
-fn print_progress(what: &str, begin: Instant, last_line: Option<&str>) {
-    let seconds = begin.elapsed().as_secs_f64();
+fn print_progress(what: &str, start: Instant, last_line: Option<&str>) {
+    let seconds = start.elapsed().as_secs_f64();
     let last_line = last_line.unwrap_or("no output yet").trim();
     print_line(&format!("    ... {what}, {seconds:.0} s: {last_line}"));
 }
@@ -154,9 +154,9 @@ pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
         .open(log)
         .with_context(|| format!("write {}", log.display()))?;
     command.stdout(file.try_clone()?).stderr(file);
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut child = command.spawn().with_context(|| format!("{what}: start"))?;
-    let mut last_report = begin;
+    let mut last_report = start;
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
@@ -165,7 +165,7 @@ pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
             last_report = Instant::now();
             let text = fs::read_to_string(log).unwrap_or_default();
             let last = text.lines().rev().find(|line| !line.trim().is_empty());
-            print_progress(what, begin, last);
+            print_progress(what, start, last);
         }
         std::thread::sleep(Duration::from_millis(100));
     };

@@ -32,14 +32,14 @@ use crate::{build_agent, build_ebpf, step};
 const TARGETS: [(&str, &str); 4] = [
     (
         "ebpf",
-        "--skip with_tcx --skip a_flow_costs --skip syn_flood --skip loses_no_packet",
+        "--skip with_tcx --skip memory_per_flow --skip syn_flood --skip loses_no_packet",
     ),
     ("wireguard", ""),
-    ("network", "--skip a_floating_ip"),
+    ("network", "--skip floating_ip_is_only"),
     ("folders", ""),
 ];
 /// The tests of `folders` that depend on the kernel: on its tracer, its reflinks and its time stamps.
-const FOLDER_TESTS: &str = "traced freeze_reads mmap";
+const KERNEL_DEPENDENT_TESTS: &str = "traced freeze_reads mmap";
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
 /// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is
@@ -157,7 +157,7 @@ fn program(options: &Options) -> Result<Program> {
 
 fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
     let program = program(options)?;
-    // The guest does not see all folders of this machine.
+    // The guest does not see all directories of this machine.
     let copy = machine.dir.join("skep");
     fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
     let command = format!("sh xtask/src/vm/swarm.sh {}", quote(&copy.to_string_lossy()));
@@ -179,7 +179,7 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
             false => String::new(),
         };
         let filters = match name == "folders" && options.filters.is_empty() {
-            true => FOLDER_TESTS.to_string(),
+            true => KERNEL_DEPENDENT_TESTS.to_string(),
             false => options.filters.join(" "),
         };
         commands.push(format!("{helpers} {program} {skipped} {filters}"));

@@ -88,7 +88,7 @@ pub enum Command {
     /// Make Docker stop all containers when the host shuts down; started by systemd
     #[command(hide = true)]
     Shutdown,
-    /// Take this node out of its swarm and remove what Skep made here; run by the package
+    /// Take this node out of its swarm and remove what Skep created here; run by the package
     #[command(hide = true)]
     Uninstall {
         /// Only save what a later run needs
@@ -104,7 +104,7 @@ pub enum Command {
     },
     /// Show whether the swarm works, and what is wrong
     Status(status::Options),
-    /// Say why a task waits or failed, and what a service lacks
+    /// Explain why a task is pending or failed, and what a service lacks
     Explain(explain::Options),
     /// List the containers of tasks on all nodes
     Ps(ps::Options),
@@ -133,7 +133,7 @@ pub enum Command {
     /// Write man pages and completions for a package
     #[command(hide = true)]
     Manuals {
-        /// Directory to use in place of /usr/share
+        /// Directory to use instead of /usr/share
         share: PathBuf,
     },
     /// Isolate networks, and inspect this node's data plane

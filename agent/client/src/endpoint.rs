@@ -158,11 +158,11 @@ mod tests {
     fn hosts_are_chosen_in_dockers_order() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["current", "variable", "option"] {
-            let folder = dir.path().join("contexts/meta").join(format!("hash-of-{name}"));
-            fs::create_dir_all(&folder).unwrap();
+            let meta_dir = dir.path().join("contexts/meta").join(format!("hash-of-{name}"));
+            fs::create_dir_all(&meta_dir).unwrap();
             let meta =
                 serde_json::json!({"Name": name, "Endpoints": {"docker": {"Host": format!("ssh://{name}")}}});
-            fs::write(folder.join("meta.json"), meta.to_string()).unwrap();
+            fs::write(meta_dir.join("meta.json"), meta.to_string()).unwrap();
         }
         let find = |host: Option<&str>, context: Option<&str>, variables: &[(&str, &str)]| {
             let options = HostOptions {

@@ -94,7 +94,7 @@ pub async fn delete<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
 /// Decodes a JSON response. An empty body counts as `null`.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
     let body = if body.is_empty() { b"null" } else { body };
-    serde_json::from_slice(body).context("read the agent's answer")
+    serde_json::from_slice(body).context("read the agent's response")
 }
 
 /// Percent-encodes a path segment.
@@ -123,7 +123,7 @@ impl Lines {
             match self.body.frame().await {
                 None => return Ok(None),
                 Some(frame) => {
-                    let frame = frame.context("the agent ended before it had answered")?;
+                    let frame = frame.context("the agent closed the connection without responding")?;
                     self.buffer
                         .extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
                 }
@@ -147,7 +147,7 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
             buffer: BytesMut::new(),
         }),
         _ => match read_response(&endpoint, path, response).await {
-            Ok(_) => bail!("{endpoint} answers without lines"),
+            Ok(_) => bail!("{endpoint} did not return a stream"),
             Err(refusal) => Err(refusal),
         },
     }
@@ -166,7 +166,7 @@ pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> 
     let response = result.with_context(|| timeout_message(&endpoint))??;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         read_response(&endpoint, path, response).await?;
-        bail!("{endpoint} answers without a connection");
+        bail!("{endpoint} did not upgrade the connection");
     }
     let task = response.headers().get("Skep-Task");
     let task = task.and_then(|task| task.to_str().ok()).unwrap_or_default();
@@ -244,16 +244,16 @@ async fn connect(endpoint: &Endpoint) -> anyhow::Result<Connection> {
 
 fn disconnected_message(endpoint: &Endpoint) -> String {
     match endpoint {
-        Endpoint::Unix(_) => format!("the agent at {endpoint} ended before it had answered"),
+        Endpoint::Unix(_) => format!("the agent at {endpoint} closed the connection without responding"),
         Endpoint::Ssh(_) => format!("the connection to {endpoint} failed (does 'docker info' work there?)"),
     }
 }
 
 fn timeout_message(endpoint: &Endpoint) -> String {
-    format!("the agent at {endpoint} did not answer")
+    format!("the agent at {endpoint} did not respond")
 }
 
-/// Reads the whole response body, or returns the agent's error.
+/// Reads the entire response body, or returns the agent's error.
 async fn read_response(
     endpoint: &Endpoint,
     path: &str,
@@ -267,7 +267,7 @@ async fn read_response(
     }
     match error_message(&body) {
         Some(message) => bail!(message),
-        None => bail!("{endpoint} answers {status} to {path}: is it Skep's socket?"),
+        None => bail!("{endpoint} returned {status} for {path}: is it Skep's socket?"),
     }
 }
 
@@ -291,18 +291,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_without_their_code() {
-        let told = |text: &str| error_message(text.as_bytes());
+    fn error_message_strips_rpc_code() {
+        let parse = |text: &str| error_message(text.as_bytes());
         assert_eq!(
-            told(r#"{"message":"rpc error: code = NotFound desc = node x not found"}"#).as_deref(),
+            parse(r#"{"message":"rpc error: code = NotFound desc = node x not found"}"#).as_deref(),
             Some("node x not found")
         );
         assert_eq!(
-            told(r#"{"message":"This node is not a swarm manager."}"#).as_deref(),
+            parse(r#"{"message":"This node is not a swarm manager."}"#).as_deref(),
             Some("This node is not a swarm manager.")
         );
-        assert_eq!(told(r#"{"message":"page not found"}"#), None);
-        assert_eq!(told("<html>"), None);
+        assert_eq!(parse(r#"{"message":"page not found"}"#), None);
+        assert_eq!(parse("<html>"), None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use skep_host::say_error;
 pub fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
     ensure!(
         yes || matches!(prompt(&format!("{question} [y/N]"))?.as_str(), "y" | "Y" | "yes"),
-        "nothing was changed. The option --yes goes on without a question"
+        "nothing was changed. The option --yes skips the confirmation"
     );
     Ok(())
 }

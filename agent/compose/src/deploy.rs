@@ -104,7 +104,7 @@ fn find_removed<'a>(
     let gone = match compose.all_services() {
         Ok(keys) => obsolete_services(stack, swarm, &keys),
         Err(error) => {
-            let text = format!("cannot tell which services the project no longer has: {error:#}");
+            let text = format!("cannot determine which services were removed from the project: {error:#}");
             match prune {
                 true => report.error(text),
                 false => report.warn(text),

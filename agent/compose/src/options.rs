@@ -29,7 +29,7 @@ pub struct Options {
     /// Use the images that were built before
     #[arg(long)]
     pub no_build: bool,
-    /// When to ask the registry for the digest of a tag
+    /// When to query the registry for the digest of a tag
     #[arg(long, value_enum, value_name = "WHEN", default_value_t = ResolveImage::Always)]
     pub resolve_image: ResolveImage,
     /// Send your registry logins to the swarm

@@ -1,7 +1,7 @@
-//! The page's frame: which view an address shows, the bar on top, keys, and what is said while there is no data.
+//! The application shell: routing, the top bar, keyboard shortcuts, and the loading and login screens.
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact-htm.js";
-import { begin, leave, live } from "./stream.js";
+import { start, logOut, live } from "./stream.js";
 import { headline } from "./core/model.js";
 import { Command, useLive } from "./parts.js";
 import { Swarm } from "./swarm.js";
@@ -32,30 +32,30 @@ function viewOf(path) {
     const title = decodeURIComponent(name);
     return { view: OBJECTS[kind], name: title, title };
   }
-  return { view: Missing, title: "Not found" };
+  return { view: NotFound, title: "Not found" };
 }
 
-function Missing() {
+function NotFound() {
   return html`<h1>There is no such page</h1><p><a href="/">Show the swarm</a></p>`;
 }
 
 function App() {
   useLive("swarm");
-  const [place, setPlace] = useState(location.pathname + location.search);
+  const [url, setUrl] = useState(location.pathname + location.search);
   const [isSearching, setSearching] = useState(false);
   const main = useRef(null);
   useEffect(() => {
-    const go = (address) => {
+    const navigate = (address) => {
       const isOther = address.split("?")[0] !== location.pathname;
       if (address !== location.pathname + location.search) history.pushState(null, "", address);
-      setPlace(address);
+      setUrl(address);
       if (!isOther) return;
       scrollTo(0, 0);
       main.current?.focus({ preventScroll: true });
     };
-    return listen(go, () => setPlace(location.pathname + location.search), setSearching);
+    return listen(navigate, () => setUrl(location.pathname + location.search), setSearching);
   }, []);
-  const path = place.split("?")[0];
+  const path = url.split("?")[0];
   const { view: View, name, title } = viewOf(path);
   document.title = `${path === "/" && live.model ? headline(live.state, live.model) : title} – Skep`;
   if (live.status === "login") return html`<${Login} />`;
@@ -63,27 +63,27 @@ function App() {
     <header class="bar">
       <a class="brand" href="/" aria-label="Skep: the swarm"><img src="/icon.svg" alt="" width="22" height="22" />Skep</a>
       <nav aria-label="Pages">
-        ${TABS.map(([address, word]) => html`<a href=${address} aria-current=${address === path ? "page" : null}>${word}</a>`)}
+        ${TABS.map(([address, label]) => html`<a href=${address} aria-current=${address === path ? "page" : null}>${label}</a>`)}
       </nav>
       <button class="seek" onClick=${() => setSearching(true)} aria-keyshortcuts="/">Search <kbd>/</kbd></button>
     </header>
     ${live.status === "lost" && html`<p class="offline" role="status">The connection is lost. What you see may be old. Trying again …</p>`}
     <main ref=${main} tabindex="-1">
-      ${live.state ? html`<${View} key=${path} name=${name} query=${new URLSearchParams(place.split("?")[1])} />` : html`<${Waiting} />`}
+      ${live.state ? html`<${View} key=${path} name=${name} query=${new URLSearchParams(url.split("?")[1])} />` : html`<${Waiting} />`}
     </main>
-    ${live.state && html`<${Foot} />`}
+    ${live.state && html`<${Footer} />`}
     ${isSearching && html`<${Search} close=${() => setSearching(false)} />`}
   `;
 }
 
-/** Links within the page load nothing; `/` searches; Escape leads back to the swarm. */
-function listen(go, back, setSearching) {
+/** Handles internal links without a reload. `/` opens the search, and Escape returns to the swarm. */
+function listen(navigate, back, setSearching) {
   const click = (event) => {
     const link = event.target.closest("a[href]");
     if (!link || event.defaultPrevented || event.button !== 0) return;
     if (event.ctrlKey || event.metaKey || event.shiftKey || link.origin !== location.origin) return;
     event.preventDefault();
-    go(link.pathname + link.search);
+    navigate(link.pathname + link.search);
   };
   const key = (event) => {
     const isTyping = event.target.closest("input, textarea, dialog");
@@ -92,7 +92,7 @@ function listen(go, back, setSearching) {
       event.preventDefault();
       setSearching(true);
     } else if (event.key === "Escape") {
-      go("/");
+      navigate("/");
     }
   };
   document.addEventListener("click", click);
@@ -105,12 +105,12 @@ function listen(go, back, setSearching) {
   };
 }
 
-function Foot() {
+function Footer() {
   const { state } = live;
   return html`<footer>
-    <span>Skep ${state.swarm.version}, answered by ${state.self}</span>
+    <span>Skep ${state.swarm.version}, served by ${state.self}</span>
     ${state.can_change ? html`<span>This session can change services</span>` : html`<span>For reading only. A link that can change services: <code>skep ui --allow-changes</code></span>`}
-    <button onClick=${leave}>Log out</button>
+    <button onClick=${logOut}>Log out</button>
   </footer>`;
 }
 
@@ -120,11 +120,11 @@ function Login() {
   return html`<main class="login">
     <img src="/icon.svg" alt="" width="44" height="44" />
     <h1>Open this page with a link</h1>
-    <p>${live.refusal || "Your session is over, or there was none."}</p>
+    <p>${live.errorMessage || "Your session is over, or there was none."}</p>
     <p>Type this on any manager, then open the address that it prints:</p>
     <${Command} text="skep ui" />
   </main>`;
 }
 
-begin();
+start();
 render(html`<${App} />`, document.getElementById("app"));

@@ -1,14 +1,14 @@
-//! What a session that may change things can do to a service: scale it, give it another image, replace its tasks, undo its last change.
+//! Controls that change a service: scale it, update its image, replace its tasks, or roll it back.
 
 import { html, useState } from "./vendor/preact-htm.js";
-import { ask } from "./stream.js";
+import { request } from "./stream.js";
 import { imageName } from "./core/words.js";
 
-/** Reads the service anew, so that no change of somebody else is lost. */
+/** Fetches the service first, so that concurrent changes are not lost. */
 async function change(service, edit, query = "") {
-  const { Version, Spec } = await ask(`/services/${service.id}`);
+  const { Version, Spec } = await request(`/services/${service.id}`);
   edit(Spec);
-  await ask(`/services/${service.id}/update?version=${Version.Index}${query}`, Spec);
+  await request(`/services/${service.id}/update?version=${Version.Index}${query}`, Spec);
 }
 
 const scale = (count) => (spec) => {
@@ -19,7 +19,7 @@ const replace = (spec) => {
 };
 
 export function Change({ service }) {
-  const [wanted, want] = useState(null);
+  const [wanted, setRequested] = useState(null);
   const [image, setImage] = useState(null);
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -28,7 +28,7 @@ export function Change({ service }) {
     setError("");
     try {
       await change(service, edit, query);
-      want(null);
+      setRequested(null);
       setImage(null);
     } catch (error) {
       setError(error.message);
@@ -44,10 +44,10 @@ export function Change({ service }) {
     ${
       service.mode === "replicated" &&
       html`<form class="scale" onSubmit=${submit(scale(count))}>
-      <button type="button" aria-label="One task less" disabled=${count === 0} onClick=${() => want(count - 1)}>−</button>
+      <button type="button" aria-label="One task less" disabled=${count === 0} onClick=${() => setRequested(count - 1)}>−</button>
       <input type="number" min="0" aria-label="Number of tasks" value=${count}
-        onInput=${(event) => want(Math.max(0, event.target.valueAsNumber || 0))} />
-      <button type="button" aria-label="One task more" onClick=${() => want(count + 1)}>+</button>
+        onInput=${(event) => setRequested(Math.max(0, event.target.valueAsNumber || 0))} />
+      <button type="button" aria-label="One task more" onClick=${() => setRequested(count + 1)}>+</button>
       <button class="main" disabled=${isBusy || count === service.wanted}>Scale</button>
     </form>`
     }

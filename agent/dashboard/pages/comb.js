@@ -1,31 +1,31 @@
-//! Draws the cells of the picture on a canvas, and moves them when their place changes: a thousand elements with transitions would not be
-//! fluent. It draws only while something moves, and only where.
+//! Draws and animates the cells on a canvas, because a thousand elements with CSS transitions would be slow.
+//! Redraws only the regions that change.
 
-import { hexagon, levelled, readColours, rounded } from "./ink.js";
+import { hexagon, loadGradient, readColours, rounded } from "./ink.js";
 
-const MOVE = 900;
-const FADE = 450;
+const MOVE_MS = 900;
+const FADE_MS = 450;
 /** Smaller cells have one colour, and do not show how busy their task is. */
-export const LEVELLED = 14;
+export const MIN_LOAD_CELL_SIZE = 14;
 /** If more cells move than this, everything is drawn. */
-const PATCHES = 24;
-const MOVING = ["x", "y", "size", "level"];
+const MAX_PATCHES = 24;
+const ANIMATED_FIELDS = ["x", "y", "size", "level"];
 const ALPHA = { lost: 0.3, leaves: 0.35 };
-/** While an update goes on: what it has not reached yet. */
-const OLD = 0.45;
+/** The opacity of tasks that an update has not replaced yet. */
+const OUTDATED_ALPHA = 0.45;
 
-const isStill = matchMedia("(prefers-reduced-motion: reduce)");
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 const ease = (part) => 1 - (1 - Math.min(1, part)) ** 3;
-const between = (from, to, part) => from + (to - from) * part;
+const lerp = (from, to, part) => from + (to - from) * part;
 
 export class Comb {
   constructor(canvas) {
     this.canvas = canvas;
     this.context = canvas.getContext("2d");
     this.cells = new Map();
-    /** Those of them that move or fade. */
+    /** The cells that are moving or fading. */
     this.moving = new Set();
-    this.isWhole = true;
+    this.needsFullRedraw = true;
     this.frame = 0;
     this.theme = matchMedia("(prefers-color-scheme: dark)");
     this.recolour = () => {
@@ -40,39 +40,41 @@ export class Comb {
     this.theme.removeEventListener("change", this.recolour);
   }
 
-  /** `wanted`: by key `x`, `y`, `size`, `look`, `colour`, `level` from 0 to 1, `mark`, `isHurt` and
-   * `isOld`. `isSteady`: cells move to their places; else they are there at once. */
-  show(wanted, width, height, isSteady) {
-    this.isSteady = isSteady && !isStill.matches;
+  /**
+   * `targets` maps keys to `x`, `y`, `size`, `appearance`, `colour`, `level` (0 to 1), `mark`, `hasFailure`
+   * and `isOld`. Without `shouldAnimate`, cells jump to their positions.
+   */
+  show(targets, width, height, shouldAnimate) {
+    this.shouldAnimate = shouldAnimate && !reducedMotion.matches;
     const isNew = this.fit(width, height);
     const isFirst = this.cells.size === 0;
-    for (const [key, target] of wanted) {
+    for (const [key, target] of targets) {
       const cell = this.cells.get(key);
-      const alpha = target.isOld ? OLD : ALPHA[target.look] || 1;
+      const alpha = target.isOld ? OUTDATED_ALPHA : ALPHA[target.appearance] || 1;
       if (!cell) {
-        const begun = { ...target, key, alpha: isFirst ? alpha : 0 };
-        this.cells.set(key, begun);
-        this.begin(begun, target, alpha);
+        const added = { ...target, key, alpha: isFirst ? alpha : 0 };
+        this.cells.set(key, added);
+        this.animate(added, target, alpha);
       } else if (!same(cell.to, target) || cell.fades[1] !== alpha) {
-        this.begin(cell, target, alpha);
+        this.animate(cell, target, alpha);
       }
     }
     for (const [key, cell] of this.cells) {
-      if (!wanted.has(key) && cell.fades[1] !== 0) this.begin(cell, { ...cell.to, x: cell.x, y: cell.y }, 0);
+      if (!targets.has(key) && cell.fades[1] !== 0) this.animate(cell, { ...cell.to, x: cell.x, y: cell.y }, 0);
     }
     if (isNew || this.moving.size > 0) this.run(isNew);
   }
 
-  /** From where it is now. */
-  begin(cell, to, alpha) {
+  /** Starts an animation from the cell's current state. */
+  animate(cell, to, alpha) {
     const { x, y, size, level } = cell;
-    const moves = MOVING.some((field) => cell[field] !== to[field]);
-    const time = !this.isSteady ? 0 : moves ? MOVE : cell.alpha === alpha ? 0 : FADE;
+    const moves = ANIMATED_FIELDS.some((field) => cell[field] !== to[field]);
+    const time = !this.shouldAnimate ? 0 : moves ? MOVE_MS : cell.alpha === alpha ? 0 : FADE_MS;
     Object.assign(cell, { from: { x, y, size, level }, to, fades: [cell.alpha, alpha], start: performance.now(), time });
     this.moving.add(cell);
   }
 
-  /** Answers whether the canvas is empty now. */
+  /** Resizes the canvas. Returns whether that cleared it. */
   fit(width, height) {
     const scale = devicePixelRatio || 1;
     const [wide, high] = [Math.round(width * scale), Math.round(height * scale)];
@@ -85,8 +87,8 @@ export class Comb {
     return true;
   }
 
-  run(isWhole) {
-    this.isWhole ||= isWhole;
+  run(needsFullRedraw) {
+    this.needsFullRedraw ||= needsFullRedraw;
     this.frame ||= requestAnimationFrame(() => {
       this.frame = 0;
       this.draw(performance.now());
@@ -103,29 +105,29 @@ export class Comb {
     }
     this.colours ||= readColours();
     const { context, scale } = this;
-    const isWhole = this.isWhole || patches.length > 2 * PATCHES;
-    this.isWhole = false;
+    const needsFullRedraw = this.needsFullRedraw || patches.length > 2 * MAX_PATCHES;
+    this.needsFullRedraw = false;
     context.save();
     context.setTransform(scale, 0, 0, scale, 0, 0);
     context.beginPath();
-    for (const [x, y, right, bottom] of isWhole ? [] : patches) context.rect(x, y, right - x, bottom - y);
-    if (!isWhole) context.clip();
+    for (const [x, y, right, bottom] of needsFullRedraw ? [] : patches) context.rect(x, y, right - x, bottom - y);
+    if (!needsFullRedraw) context.clip();
     context.clearRect(0, 0, this.canvas.width, this.canvas.height);
     const cells = [...this.cells.values()];
-    this.paintAll(isWhole ? cells : cells.filter((cell) => patches.some((patch) => touches(cell, patch))));
+    this.paintAll(needsFullRedraw ? cells : cells.filter((cell) => patches.some((patch) => touches(cell, patch))));
     context.restore();
   }
 
   move(cell, now) {
     const age = now - cell.start;
     const isOver = age >= cell.time;
-    for (const field of MOVING) cell[field] = isOver ? cell.to[field] : between(cell.from[field], cell.to[field], ease(age / MOVE));
-    cell.alpha = isOver ? cell.fades[1] : between(...cell.fades, ease(age / FADE));
+    for (const field of ANIMATED_FIELDS) cell[field] = isOver ? cell.to[field] : lerp(cell.from[field], cell.to[field], ease(age / MOVE_MS));
+    cell.alpha = isOver ? cell.fades[1] : lerp(...cell.fades, ease(age / FADE_MS));
     if (isOver) this.moving.delete(cell);
     if (isOver && cell.alpha === 0) this.cells.delete(cell.key);
   }
 
-  /** Around a cell, to whole pixels of the screen. */
+  /** A cell's bounding box, rounded to device pixels. */
   patch({ x, y, size }) {
     const { scale } = this;
     const out = (from, to) => [Math.floor(from * scale) / scale, Math.ceil(to * scale) / scale];
@@ -138,17 +140,17 @@ export class Comb {
     const small = new Map();
     const above = [];
     for (const cell of cells) {
-      if (cell.size < LEVELLED && cell.alpha === 1) collect(small, this.colourOf(cell), cell);
+      if (cell.size < MIN_LOAD_CELL_SIZE && cell.alpha === 1) collect(small, this.colourOf(cell), cell);
       else if (this.moving.has(cell)) above.push(cell);
       else this.paint(cell);
     }
     this.context.globalAlpha = 1;
     for (const [colour, all] of small) this.fill(colour, all);
-    // What travels does so above the rest.
+    // Moving cells are drawn on top.
     for (const cell of above) this.paint(cell);
   }
 
-  /** All of one colour are painted at once. */
+  /** Paints all cells of one colour in one path. */
   fill(colour, cells) {
     this.context.fillStyle = colour;
     this.context.beginPath();
@@ -156,39 +158,39 @@ export class Comb {
     this.context.fill();
   }
 
-  /** Rim, full and pale. */
-  coloursOf({ to: { look, colour } }) {
-    if (look === "starts" || look === "failed") return this.colours[look];
-    return this.colours[look === "done" ? `done${colour}` : colour];
+  /** Returns the rim, full and pale colours. */
+  coloursOf({ to: { appearance, colour } }) {
+    if (appearance === "starts" || appearance === "failed") return this.colours[appearance];
+    return this.colours[appearance === "done" ? `done${colour}` : colour];
   }
 
-  /** Of a small cell. */
+  /** The colour of a small cell. */
   colourOf(cell) {
     const [rim, , pale] = this.coloursOf(cell);
-    return cell.to.look === "done" ? pale : rim;
+    return cell.to.appearance === "done" ? pale : rim;
   }
 
   paint(cell) {
     const { context, colours } = this;
     const { x, y, size } = cell;
-    const { look, mark, isHurt } = cell.to;
+    const { appearance, mark, hasFailure } = cell.to;
     const [rim, full, pale] = this.coloursOf(cell);
     context.globalAlpha = cell.alpha;
-    if (size < LEVELLED) return this.fill(this.colourOf(cell), [cell]);
+    if (size < MIN_LOAD_CELL_SIZE) return this.fill(this.colourOf(cell), [cell]);
     context.fillStyle = rim;
     rounded(context, x, y, size);
     const edge = size < 26 ? 1.2 : 1.6;
-    context.fillStyle = levelled(context, cell, full, pale);
+    context.fillStyle = loadGradient(context, cell, full, pale);
     rounded(context, x + edge * 0.9, y + edge, size - 2 * edge);
     if (mark) {
-      context.fillStyle = look === "failed" ? rim : colours.ink;
-      const part = look === "failed" ? 0.5 : 0.33;
+      context.fillStyle = appearance === "failed" ? rim : colours.ink;
+      const part = appearance === "failed" ? 0.5 : 0.33;
       context.font = `600 ${Math.max(11, Math.round(size * part))}px Inter, system-ui, sans-serif`;
       context.textAlign = "center";
       context.textBaseline = "middle";
       context.fillText(mark, x + size * 0.433, y + size * 0.515);
     }
-    if (isHurt) {
+    if (hasFailure) {
       context.fillStyle = colours.failed[0];
       context.beginPath();
       context.arc(x + size * 0.8, y + size * 0.16, Math.max(1.5, size * 0.1), 0, 7);
@@ -197,8 +199,8 @@ export class Comb {
   }
 }
 
-const SAID = ["x", "y", "size", "look", "level", "colour", "mark", "isHurt"];
-const same = (a, b) => SAID.every((field) => a[field] === b[field]);
+const COMPARED_FIELDS = ["x", "y", "size", "appearance", "level", "colour", "mark", "hasFailure"];
+const same = (a, b) => COMPARED_FIELDS.every((field) => a[field] === b[field]);
 
 const touches = ({ x, y, size }, [left, top, right, bottom]) =>
   x < right && x + size * 0.866 > left && y < bottom && y + size > top;

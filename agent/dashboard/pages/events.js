@@ -1,18 +1,18 @@
-//! The page of events: what was changed in the swarm, and what happened to its nodes, the newest first.
+//! The events page: changes to the swarm and its nodes, newest first.
 
 import { html, useEffect, useState } from "./vendor/preact-htm.js";
 import { live, open } from "./stream.js";
 import { Age, ServiceName, nodeLink } from "./parts.js";
-import { eventText, isWorthTelling } from "./core/events.js";
+import { eventText, isRelevant } from "./core/events.js";
 
-const MOST = 300;
+const MAX_EVENTS = 300;
 
 export function Events() {
   const [events, set] = useState([]);
   const [error, setError] = useState("");
   useEffect(() => {
     const stop = new AbortController();
-    const add = (new_) => set((old) => [...new_.reverse(), ...old].slice(0, MOST));
+    const add = (new_) => set((old) => [...new_.reverse(), ...old].slice(0, MAX_EVENTS));
     follow(add, stop.signal).catch((error) => !stop.signal.aborted && setError(error.message));
     return () => stop.abort();
   }, []);
@@ -29,11 +29,11 @@ function Event({ event }) {
   return html`<li class=${isBad ? "wrong" : ""}><${Age} since=${event.time * 1000} /><span>${event.Type} ${object || html`<b>${name}</b>`} ${text}</span></li>`;
 }
 
-/** One JSON object on each line, for ever. */
+/** Reads an endless stream of JSON lines. */
 async function follow(add, signal) {
   const since = Math.floor(live.state.at / 1000) - 86400;
-  const answer = await open(`/events?since=${since}`, undefined, signal);
-  const stream = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  const response = await open(`/events?since=${since}`, undefined, signal);
+  const stream = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
     const { value, done } = await stream.read();
@@ -43,7 +43,7 @@ async function follow(add, signal) {
     const events = lines
       .filter((line) => line.trim())
       .map((line) => JSON.parse(line))
-      .filter(isWorthTelling);
+      .filter(isRelevant);
     if (events.length > 0) add(events);
   }
 }

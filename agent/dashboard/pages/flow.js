@@ -1,19 +1,19 @@
-//! Moves dots along the arcs of the picture, the way that most bytes go. A canvas as narrow as the arcs costs little.
+//! Animates dots along the arcs, in the direction of most traffic. The canvas is narrow to keep it cheap.
 
 const SPEED = 0.026;
 const POINTS = 24;
-/** How long the next picture of the screen is waited for. */
-const FRAME = 8;
-/** Milliseconds between two pictures: 25 a second are enough for dots, and each costs the page a whole frame. */
-const PAUSE = 40;
+/** The expected wait for the next animation frame. */
+const FRAME_WAIT_MS = 8;
+/** 25 frames per second are enough for dots, and each frame repaints the page. */
+const FRAME_INTERVAL_MS = 40;
 
-const isStill = matchMedia("(prefers-reduced-motion: reduce)");
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class Flow {
   constructor(canvas) {
     this.canvas = canvas;
     this.context = canvas.getContext("2d");
-    this.ways = [];
+    this.tracks = [];
     /** Curves that were measured, by their path. */
     this.lines = new Map();
     this.timer = 0;
@@ -22,28 +22,31 @@ export class Flow {
 
   end() {
     clearTimeout(this.timer);
-    this.ways = [];
+    this.tracks = [];
   }
 
-  /** `arcs`: with their four `points` and `path`, `width`, `isDropped` and `isFaint`. `top` is how far they reach above the canvas's place. */
+  /**
+   * Each arc has four `points`, `path`, `width`, `isDropped` and `isFaint`. `top` is the extra height above
+   * the picture.
+   */
   show(arcs, width, height, top) {
     const lines = new Map(arcs.map(({ path, points }) => [path, this.lines.get(path) || measure(points)]));
     this.lines = lines;
-    this.ways = arcs.map((arc) => ({ ...arc, width: Number(arc.width), line: lines.get(arc.path) }));
+    this.tracks = arcs.map((arc) => ({ ...arc, width: Number(arc.width), line: lines.get(arc.path) }));
     this.fit([width, height, top]);
-    if (isStill.matches || this.ways.length === 0) this.draw(0);
+    if (reducedMotion.matches || this.tracks.length === 0) this.draw(0);
     else this.run();
   }
 
-  /** Reading styles and new sizes cost much: only if something is different. */
+  /** Reads styles and resizes the canvas only after a change, because both are expensive. */
   fit(size) {
     if (this.isDark !== this.theme.matches) {
       this.isDark = this.theme.matches;
       const style = getComputedStyle(this.canvas);
       this.colours = [style.color, style.outlineColor];
     }
-    const sign = [...size, devicePixelRatio].join();
-    if (sign === this.sign) return;
+    const sizeKey = [...size, devicePixelRatio].join();
+    if (sizeKey === this.sizeKey) return;
     const [width, height, top] = size;
     const scale = devicePixelRatio || 1;
     this.canvas.width = Math.round(width * scale);
@@ -51,7 +54,7 @@ export class Flow {
     this.canvas.style.width = `${width}px`;
     this.canvas.style.height = `${height + top}px`;
     this.context.setTransform(scale, 0, 0, scale, 0, top * scale);
-    Object.assign(this, { size, sign });
+    Object.assign(this, { size, sizeKey });
   }
 
   run() {
@@ -59,23 +62,23 @@ export class Flow {
       requestAnimationFrame((now) => {
         this.timer = 0;
         this.draw(now);
-        if (this.ways.length > 0) this.run();
+        if (this.tracks.length > 0) this.run();
       });
-    }, PAUSE - FRAME);
+    }, FRAME_INTERVAL_MS - FRAME_WAIT_MS);
   }
 
   draw(now) {
     const { context } = this;
     const [width, height, top] = this.size;
     context.clearRect(0, -top, width, height + top);
-    for (const way of this.ways) {
-      const radius = (way.isDropped ? 1.5 : 0.8) + way.width * 0.18;
-      const gap = 46 - way.width * 5;
-      context.fillStyle = this.colours[way.isDropped ? 1 : 0];
-      context.globalAlpha = way.isFaint ? 0.15 : 0.7;
+    for (const track of this.tracks) {
+      const radius = (track.isDropped ? 1.5 : 0.8) + track.width * 0.18;
+      const gap = 46 - track.width * 5;
+      context.fillStyle = this.colours[track.isDropped ? 1 : 0];
+      context.globalAlpha = track.isFaint ? 0.15 : 0.7;
       context.beginPath();
-      for (let at = isStill.matches ? gap / 2 : (now * SPEED) % gap; at < way.line.length; at += gap) {
-        const [x, y] = pointAt(way.line, at);
+      for (let at = reducedMotion.matches ? gap / 2 : (now * SPEED) % gap; at < track.line.length; at += gap) {
+        const [x, y] = pointAt(track.line, at);
         context.moveTo(x + radius, y);
         context.arc(x, y, radius, 0, 7);
       }

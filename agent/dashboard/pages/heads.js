@@ -1,20 +1,20 @@
-//! The heads of the picture's columns: each node with its name, its part in the swarm, and how busy it is.
+//! The picture's column headers: each node's name, role and load.
 
 import { html } from "./vendor/preact-htm.js";
-import { NAMELESS, UPRIGHT, WORDLESS } from "./core/layout.js";
-import { FULL, isFull, loadText, sharesOf } from "./core/load.js";
+import { MIN_NAMED_WIDTH, MIN_HORIZONTAL_WIDTH, MIN_LABELED_WIDTH } from "./core/layout.js";
+import { FULL_PERCENT, isFull, loadText, usageOf } from "./core/load.js";
 import { live } from "./stream.js";
-import { Meter, nodeLink, steady, useLive } from "./parts.js";
+import { Meter, nodeLink, memo, useLive } from "./parts.js";
 import { plural } from "./core/words.js";
 
 export function Heads({ plan, model }) {
   useLive("load");
   const width = plan.columns[0]?.width || 0;
-  const kind = width >= WORDLESS ? "wide" : width >= UPRIGHT ? "medium" : width >= NAMELESS ? "upright" : "bare";
+  const kind = width >= MIN_LABELED_WIDTH ? "wide" : width >= MIN_HORIZONTAL_WIDTH ? "medium" : width >= MIN_NAMED_WIDTH ? "upright" : "bare";
   return html`<div class="heads ${kind}">
     ${plan.columns.map(({ id, x, width }) => {
       const node = model.nodesById.get(id);
-      const { cpu, memory, disk } = sharesOf(node, live.load.nodes[id]);
+      const { cpu, memory, disk } = usageOf(node, live.load.nodes[id]);
       return node
         ? html`<${Head} key=${id} node=${node} x=${x} width=${width} cpu=${cpu} memory=${memory} disk=${disk} />`
         : html`<${NoNode} key="none" x=${x} width=${width} waiting=${model.cells.filter((cell) => !cell.task.node).length} />`;
@@ -22,44 +22,44 @@ export function Heads({ plan, model }) {
   </div>`;
 }
 
-const placeOf = (x, width) => ({ left: `${x}px`, width: `${width}px` });
+const columnStyle = (x, width) => ({ left: `${x}px`, width: `${width}px` });
 
-const NoNode = ({ x, width, waiting }) => html`<div class="head waits" style=${placeOf(x, width)}>
-  <strong>no node yet</strong><small>${width >= UPRIGHT && plural(waiting, "task waits", "tasks wait")}</small></div>`;
+const NoNode = ({ x, width, waiting }) => html`<div class="head waits" style=${columnStyle(x, width)}>
+  <strong>no node yet</strong><small>${width >= MIN_HORIZONTAL_WIDTH && plural(waiting, "task waits", "tasks wait")}</small></div>`;
 
-/** `cpu`, `memory` and `disk`: percents in use, if they are known. */
-const Head = steady(({ node, x, width, cpu, memory, disk }) => {
-  const shares = { cpu, memory, disk };
-  const look = lookOf(node) || (isFull(shares) ? "full" : "");
-  const title = [`${node.name}: ${wordsOf(node)}`, loadText(shares)].filter(Boolean).join(", ");
+/** `cpu`, `memory` and `disk` are the usage in percent, if known. */
+const Head = memo(({ node, x, width, cpu, memory, disk }) => {
+  const usage = { cpu, memory, disk };
+  const appearance = appearanceOf(node) || (isFull(usage) ? "full" : "");
+  const title = [`${node.name}: ${describeNode(node)}`, loadText(usage)].filter(Boolean).join(", ");
   const name = html`<a href=${nodeLink(node.name)} title=${title}>${node.name}</a>`;
-  if (width < UPRIGHT) {
-    return html`<div class="head ${look}" style=${placeOf(x, width)}>${(width >= NAMELESS || look) && name}
+  if (width < MIN_HORIZONTAL_WIDTH) {
+    return html`<div class="head ${appearance}" style=${columnStyle(x, width)}>${(width >= MIN_NAMED_WIDTH || appearance) && name}
       <span class="pillar" style=${{ backgroundSize: `100% ${cpu || 0}%` }} title=${title}></span></div>`;
   }
-  const full = disk >= FULL && html`<b class="bad">${width < WORDLESS ? "full" : `disk ${disk} %`}</b>, `;
-  return html`<div class="head ${look}" style=${placeOf(x, width)}>${name}<small>${full}${wordsOf(node)}</small>
-    ${cpu !== undefined && html`<${Meter} word="CPU" share=${cpu} /><${Meter} word="Memory" share=${memory} />`}</div>`;
+  const full = disk >= FULL_PERCENT && html`<b class="bad">${width < MIN_LABELED_WIDTH ? "full" : `disk ${disk} %`}</b>, `;
+  return html`<div class="head ${appearance}" style=${columnStyle(x, width)}>${name}<small>${full}${describeNode(node)}</small>
+    ${cpu !== undefined && html`<${Meter} label="CPU" share=${cpu} /><${Meter} label="Memory" share=${memory} />`}</div>`;
 });
 
-/** A quiet band behind the cells of each node. */
-export function Bands({ plan, model, lit }) {
+/** A background band behind the cells of each node. */
+export function Bands({ plan, model, highlighted }) {
   return plan.columns.map(({ id, x, width }) => {
     const node = model.nodesById.get(id);
-    const look = node ? lookOf(node) : "idle";
-    return html`<${Band} key=${id || "none"} x=${x} width=${width} look=${look} isLit=${lit === id} isNarrow=${width < UPRIGHT} />`;
+    const appearance = node ? appearanceOf(node) : "idle";
+    return html`<${Band} key=${id || "none"} x=${x} width=${width} appearance=${appearance} isHighlighted=${highlighted === id} isNarrow=${width < MIN_HORIZONTAL_WIDTH} />`;
   });
 }
 
-const Band = steady(
-  ({ x, width, look, isLit, isNarrow }) =>
-    html`<i class="band ${look} ${isLit ? "lit" : ""} ${isNarrow ? "narrow" : ""}" style=${placeOf(x, width - (isNarrow ? 1 : 8))}></i>`,
+const Band = memo(
+  ({ x, width, appearance, isHighlighted, isNarrow }) =>
+    html`<i class="band ${appearance} ${isHighlighted ? "lit" : ""} ${isNarrow ? "narrow" : ""}" style=${columnStyle(x, width - (isNarrow ? 1 : 8))}></i>`,
 );
 
-const lookOf = (node) => (node.state !== "ready" ? "down" : node.availability !== "active" ? "idle" : "");
+const appearanceOf = (node) => (node.state !== "ready" ? "down" : node.availability !== "active" ? "idle" : "");
 
-/** What is special about a node, the most urgent first. */
-export function wordsOf(node) {
+/** Describes a node's state, or else its role and availability. */
+export function describeNode(node) {
   if (node.state !== "ready") return node.state === "down" ? "down" : `state ${node.state}`;
   const role = node.is_leader ? "leader" : node.role;
   if (node.availability === "drain") return `${role}, drained`;

@@ -9,14 +9,14 @@ const CORNERS = [
   [0, 0.25],
 ];
 
-/** Adds one that stands on its tip. A filled path needs no closing. */
+/** Adds a pointy-top hexagon to the path. A filled path needs no closing. */
 export function hexagon(context, { x, y, size }) {
   const width = size * 0.866;
   context.moveTo(x + width / 2, y);
   for (let at = 1; at < 6; at += 1) context.lineTo(x + CORNERS[at][0] * width, y + CORNERS[at][1] * size);
 }
 
-/** Fills one. */
+/** Fills a hexagon with rounded corners. */
 export function rounded(context, x, y, size) {
   const width = size * 0.866;
   context.beginPath();
@@ -28,8 +28,8 @@ export function rounded(context, x, y, size) {
   context.fill();
 }
 
-/** Full from below, as far as the task is busy. */
-export function levelled(context, { y, size, level }, full, pale) {
+/** Returns a fill that rises from the bottom with the task's load. */
+export function loadGradient(context, { y, size, level }, full, pale) {
   if (level <= 0.01) return pale;
   if (level >= 0.99) return full;
   const gradient = context.createLinearGradient(0, y, 0, y + size);
@@ -38,7 +38,7 @@ export function levelled(context, { y, size, level }, full, pale) {
   return gradient;
 }
 
-/** As the style sheet has them now: rim, full and pale, by service colour and look. */
+/** Reads the rim, full and pale colours from the style sheet, by service colour and appearance. */
 export function readColours() {
   const probe = document.createElement("i");
   document.body.append(probe);

@@ -2,18 +2,18 @@
 
 import { html } from "./vendor/preact-htm.js";
 import { nameParts } from "./core/words.js";
-import { serviceLink, steady } from "./parts.js";
+import { serviceLink, memo } from "./parts.js";
 
-export function Names({ plan, model, lit }) {
+export function Names({ plan, model, highlighted }) {
   return plan.rows.map((row, at) => {
     const service = model.services[at];
-    return html`<${Row} key=${row.id} service=${service} top=${row.y} height=${row.height} margin=${plan.margin} left=${plan.left} isLit=${lit === row.id} />`;
+    return html`<${Row} key=${row.id} service=${service} top=${row.y} height=${row.height} margin=${plan.margin} left=${plan.left} isHighlighted=${highlighted === row.id} />`;
   });
 }
 
-const Row = steady(({ service, top, height, margin, left, isLit }) => {
-  const place = { top: `${top}px`, height: `${height}px`, "--margin": `${margin}px`, "--left": `${left}px` };
-  return html`<div class="row ${isLit ? "lit" : ""}" style=${place} data-service=${service.id}><${Name} service=${service} /></div>`;
+const Row = memo(({ service, top, height, margin, left, isHighlighted }) => {
+  const style = { top: `${top}px`, height: `${height}px`, "--margin": `${margin}px`, "--left": `${left}px` };
+  return html`<div class="row ${isHighlighted ? "lit" : ""}" style=${style} data-service=${service.id}><${Name} service=${service} /></div>`;
 });
 
 function Name({ service }) {
@@ -35,6 +35,6 @@ function Count({ service }) {
   if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "runs now" : "cron"}</span>`;
   if (service.mode.endsWith("job")) return html`<span class="count">job</span>`;
   const isShort = service.running < service.wanted;
-  const look = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
-  return html`<span class="count ${look}">${service.running}<span>/${service.wanted}</span></span>`;
+  const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
+  return html`<span class="count ${appearance}">${service.running}<span>/${service.wanted}</span></span>`;
 }

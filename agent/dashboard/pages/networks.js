@@ -39,7 +39,7 @@ export function Ingress() {
     <section><h2>Addresses</h2>
       ${
         addresses.length > 0
-          ? html`<ul class="lines">${addresses.map(([address, one]) => html`<${Address} key=${address} address=${address} one=${one} />`)}</ul>`
+          ? html`<ul class="lines">${addresses.map(([address, floatingIp]) => html`<${Address} key=${address} address=${address} floatingIp=${floatingIp} />`)}</ul>`
           : html`<p class="quiet">Clients use the nodes' own addresses. An address that outlives nodes:</p><${Command} text="skep floating-ip add ADDRESS/24" />`
       }
     </section>
@@ -62,11 +62,11 @@ export function Ingress() {
     </section></div>`;
 }
 
-function Address({ address, one }) {
+function Address({ address, floatingIp }) {
   const { nodes } = live.state;
-  const holder = nodes[one.holder]?.name;
-  const next = one.owners.filter((id) => id !== one.holder).map((id) => nodes[id]?.name || id);
+  const activeNode = nodes[floatingIp.holder]?.name;
+  const next = floatingIp.owners.filter((id) => id !== floatingIp.holder).map((id) => nodes[id]?.name || id);
   return html`<li><b>${address}</b>
-    ${holder ? html`<span>held by <a href=${nodeLink(holder)}>${holder}</a></span>` : html`<span class="bad">no node holds it</span>`}
+    ${activeNode ? html`<span>held by <a href=${nodeLink(activeNode)}>${activeNode}</a></span>` : html`<span class="bad">no node holds it</span>`}
     ${next.length > 0 && html`<small>next: ${next.join(", ")}</small>`}</li>`;
 }

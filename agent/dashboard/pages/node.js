@@ -1,11 +1,11 @@
-//! The page of a node: its part in the swarm, how busy it is, and its tasks.
+//! The page of a node: its role, load and tasks.
 
 import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
 import { Meter, Spark, useLive } from "./parts.js";
 import { percent } from "./core/load.js";
 import { bytes, compare, rate, short } from "./core/words.js";
-import { wordsOf } from "./heads.js";
+import { describeNode } from "./heads.js";
 import { Tasks } from "./tasks.js";
 
 export function Node({ name }) {
@@ -17,8 +17,8 @@ export function Node({ name }) {
   cells.sort((a, b) => compare(a.name, b.name));
   const isDown = node.state !== "ready";
   return html`
-    <div class="title"><h1>${node.name}</h1><p>${wordsOf(node)}, ${node.address}</p></div>
-    ${isDown && html`<p class="bad" role="status">${node.message || "It does not answer."} ${node.state === "down" ? "Its tasks start on other nodes." : "It gets no new tasks."}</p>`}
+    <div class="title"><h1>${node.name}</h1><p>${describeNode(node)}, ${node.address}</p></div>
+    ${isDown && html`<p class="bad" role="status">${node.message || "It does not respond."} ${node.state === "down" ? "Its tasks start on other nodes." : "It gets no new tasks."}</p>`}
     ${load && !isDown && html`<${Load} node=${node} load=${load} />`}
     <div class="sides">
       <div class="main"><${Tasks} cells=${cells} by="service" /></div>
@@ -27,16 +27,16 @@ export function Node({ name }) {
 }
 
 function Load({ node, load }) {
-  const past = live.history.get(node.id);
+  const samples = live.history.get(node.id);
   return html`<div class="running">
     <div class="figure"><span>CPU <b>${short(load.cpu)}</b> of ${load.cpus}</span>
-      <${Spark} past=${past} field="cpu" most=${load.cpus} label="CPU in the last three minutes" /></div>
+      <${Spark} samples=${samples} field="cpu" max=${load.cpus} label="CPU in the last three minutes" /></div>
     <div class="figure"><span>Memory <b>${bytes(load.memory)}</b> of ${bytes(load.memory_all)}</span>
-      <${Spark} past=${past} field="memory" most=${load.memory_all} label="Memory in the last three minutes" /></div>
+      <${Spark} samples=${samples} field="memory" max=${load.memory_all} label="Memory in the last three minutes" /></div>
     <div class="figure"><span>Network</span><p class="number">in <b>${rate(load.received)}</b><br />out <b>${rate(load.sent)}</b></p></div>
     <div class="figure disks"><span>Disks</span>
       ${Object.entries(load.disks || {}).map(([path, disk]) => {
-        return html`<${Meter} word=${path} share=${percent(disk.used, disk.all)} text=${`${bytes(disk.all - disk.used)} free`} />`;
+        return html`<${Meter} label=${path} share=${percent(disk.used, disk.all)} text=${`${bytes(disk.all - disk.used)} free`} />`;
       })}
     </div>
   </div>`;
@@ -49,5 +49,5 @@ function Facts({ node }) {
     ["Memory", bytes(node.memory)],
     ...Object.entries(node.labels || {}).map(([name, value]) => [name, value || "set"]),
   ];
-  return html`<dl class="facts">${facts.map(([word, value]) => value && html`<div><dt>${word}</dt><dd>${value}</dd></div>`)}</dl>`;
+  return html`<dl class="facts">${facts.map(([label, value]) => value && html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`;
 }

@@ -1,10 +1,10 @@
-//! The page of all nodes: how full each is. A click on the head of a column sorts by it.
+//! The page of all nodes and their usage. A click on a column header sorts by it.
 
 import { html, useState } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
-import { FULL, sharesOf } from "./core/load.js";
+import { FULL_PERCENT, usageOf } from "./core/load.js";
 import { nodeLink, useLive } from "./parts.js";
-import { wordsOf } from "./heads.js";
+import { describeNode } from "./heads.js";
 
 const COLUMNS = { name: "Node", cpu: "CPU", memory: "Memory", disk: "Fullest disk", tasks: "Tasks" };
 
@@ -15,9 +15,9 @@ export function Nodes() {
   if (by !== "name") rows.sort((a, b) => (b[by] ?? -1) - (a[by] ?? -1));
   return html`<div class="title"><h1>Nodes</h1><p>How busy and how full they are.</p></div>
     <table class="nodes"><caption class="unseen">Nodes</caption>
-      <thead><tr>${Object.entries(COLUMNS).map(([field, word]) => {
+      <thead><tr>${Object.entries(COLUMNS).map(([field, label]) => {
         const order = by === field ? (field === "name" ? "ascending" : "descending") : null;
-        return html`<th class=${field} aria-sort=${order}><button onClick=${() => sort(field)}>${word}</button></th>`;
+        return html`<th class=${field} aria-sort=${order}><button onClick=${() => sort(field)}>${label}</button></th>`;
       })}</tr></thead>
       <tbody>${rows.map((row) => html`<${Row} key=${row.node.id} row=${row} />`)}</tbody>
     </table>`;
@@ -25,18 +25,18 @@ export function Nodes() {
 
 function rowsOf(model, load) {
   const counts = new Map();
-  for (const { task, look } of model.cells) {
-    if (look === "runs" || look === "starts") counts.set(task.node, (counts.get(task.node) || 0) + 1);
+  for (const { task, appearance } of model.cells) {
+    if (appearance === "runs" || appearance === "starts") counts.set(task.node, (counts.get(task.node) || 0) + 1);
   }
-  return model.nodes.map((node) => ({ node, tasks: counts.get(node.id) || 0, ...sharesOf(node, load.nodes[node.id]) }));
+  return model.nodes.map((node) => ({ node, tasks: counts.get(node.id) || 0, ...usageOf(node, load.nodes[node.id]) }));
 }
 
 const Row = ({ row: { node, cpu, memory, disk, tasks } }) => html`<tr class=${node.state === "ready" ? "" : "down"}>
-  <th scope="row"><a href=${nodeLink(node.name)}>${node.name}</a><small>${wordsOf(node)}</small></th>
-  <${Share} share=${cpu} /><${Share} share=${memory} most=${FULL} /><${Share} share=${disk} most=${FULL} />
+  <th scope="row"><a href=${nodeLink(node.name)}>${node.name}</a><small>${describeNode(node)}</small></th>
+  <${Share} share=${cpu} /><${Share} share=${memory} max=${FULL_PERCENT} /><${Share} share=${disk} max=${FULL_PERCENT} />
   <td class="tasks">${tasks}</td></tr>`;
 
-const Share = ({ share, most }) =>
+const Share = ({ share, max }) =>
   share === undefined
     ? html`<td></td>`
-    : html`<td class="share ${share >= most ? "full" : ""}"><span class="track" style=${{ backgroundSize: `${share}% 100%` }}></span>${share} %</td>`;
+    : html`<td class="share ${share >= max ? "full" : ""}"><span class="track" style=${{ backgroundSize: `${share}% 100%` }}></span>${share} %</td>`;

@@ -1,19 +1,19 @@
-//! Small parts that several pages are made of.
+//! Components and hooks that several pages share.
 
 import { Component, html, useEffect, useLayoutEffect, useState } from "./vendor/preact-htm.js";
 import { live, subscribe } from "./stream.js";
-import { FULL } from "./core/load.js";
+import { FULL_PERCENT } from "./core/load.js";
 import { age, stateText } from "./core/words.js";
 
-/** The component is drawn again whenever the stream brings news of these parts: `swarm`, `load` or `traffic`. */
+/** Renders the component again on each update of these parts: `swarm`, `load` or `traffic`. */
 export function useLive(...parts) {
   const [, draw] = useState(0);
-  // At once: news that comes before the first frame would be missed.
+  // Subscribe immediately, or updates before the first frame would be missed.
   useLayoutEffect(() => subscribe(() => draw((count) => count + 1), parts), []);
 }
 
-/** The same part, but what stands around it draws it again only with another property. */
-export const steady = (Part) =>
+/** Wraps a component, so that its parent renders it again only if a property has changed. */
+export const memo = (Part) =>
   class extends Component {
     shouldComponentUpdate(next) {
       return Object.keys(next).some((name) => next[name] !== this.props[name]);
@@ -23,12 +23,12 @@ export const steady = (Part) =>
     }
   };
 
-/** The answer to a request, asked again whenever `when` changes. */
-export function useAnswer(load, when) {
-  const [answer, set] = useState({ value: null, error: "" });
+/** Returns the result of a request, and repeats it whenever `deps` change. */
+export function useRequest(load, deps) {
+  const [result, set] = useState({ value: null, error: "" });
   useEffect(() => {
     let isCurrent = true;
-    const keep = (answer) => isCurrent && set(answer);
+    const keep = (result) => isCurrent && set(result);
     load().then(
       (value) => keep({ value, error: "" }),
       (error) => keep({ value: null, error: error.message }),
@@ -36,11 +36,11 @@ export function useAnswer(load, when) {
     return () => {
       isCurrent = false;
     };
-  }, when);
-  return answer;
+  }, deps);
+  return result;
 }
 
-/** What to type on a terminal. */
+/** A shell command with a copy button. */
 export function Command({ text }) {
   const [isCopied, set] = useState(false);
   const copy = async () => {
@@ -59,7 +59,7 @@ export function Remedy({ text }) {
   return isCommand ? html`<${Command} text=${text} />` : html`<span class="remedy">${text}</span>`;
 }
 
-/** Services, tasks and nodes that a text names lead to their pages. */
+/** Turns the names of services, tasks and nodes in a text into links. */
 function Linked({ text }) {
   const { byId, byName, nodes, cells } = live.model;
   return text.split(/([\w-][\w.-]*[\w-])/).map((word, at) => {
@@ -84,18 +84,18 @@ export function Findings({ all }) {
   </ul>`;
 }
 
-/** `share`: percents. */
-export const Meter = ({ word, share, text }) => html`<div class="meter ${word !== "CPU" && share >= FULL ? "full" : ""}">
-    <span>${word}</span><span class="track" style=${{ backgroundSize: `${share}% 100%` }}></span>
+/** `share` is in percent. */
+export const Meter = ({ label, share, text }) => html`<div class="meter ${label !== "CPU" && share >= FULL_PERCENT ? "full" : ""}">
+    <span>${label}</span><span class="track" style=${{ backgroundSize: `${share}% 100%` }}></span>
     <span class="number">${text || `${share} %`}</span>
   </div>`;
 
-/** The last three minutes of a figure. */
-export function Spark({ past, field, most, label }) {
-  if (!past || past.length < 2) return null;
-  const top = Math.max(most || 0, ...past.map((one) => one[field])) || 1;
-  const points = past.map((one, at) => `${(at + 90 - past.length) * 3},${(39 - (37 * one[field]) / top).toFixed(1)}`);
-  const first = (90 - past.length) * 3;
+/** A sparkline of the last three minutes of a metric. */
+export function Spark({ samples, field, max, label }) {
+  if (!samples || samples.length < 2) return null;
+  const top = Math.max(max || 0, ...samples.map((one) => one[field])) || 1;
+  const points = samples.map((one, at) => `${(at + 90 - samples.length) * 3},${(39 - (37 * one[field]) / top).toFixed(1)}`);
+  const first = (90 - samples.length) * 3;
   return html`<svg class="spark" viewBox="0 0 267 40" preserveAspectRatio="none" role="img" aria-label=${label}>
     <path class="base" d="M0,40H267" /><path class="area" d=${`M${first},40L${points.join("L")}L267,40Z`} /><path class="line" d=${`M${points.join("L")}`} />
   </svg>`;
@@ -104,15 +104,15 @@ export function Spark({ past, field, most, label }) {
 export const Age = ({ since }) =>
   html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toLocaleString()}>${age(live.state.at - since)}</time>`;
 
-/** A service's colour, as its cells have it. */
+/** A dot in the colour of the service's cells. */
 export const Dot = ({ service }) => html`<i class="dot c${service ? service.colour : "x"}"></i>`;
 
 export const serviceLink = (name) => `/view/services/${encodeURIComponent(name)}`;
 export const taskLink = (service, task) => `${serviceLink(service)}?task=${encodeURIComponent(task)}`;
 export const nodeLink = (name) => `/view/nodes/${encodeURIComponent(name)}`;
 
-const LOOKS = { leaves: "is being stopped", lost: "is on a node that does not answer" };
-export const lookText = (cell) => LOOKS[cell.look] || stateText(cell.task.state);
+const STATUS_TEXTS = { leaves: "is being stopped", lost: "is on a node that does not respond" };
+export const statusText = (cell) => STATUS_TEXTS[cell.appearance] || stateText(cell.task.state);
 
 /** A link to a service by its name; plain text if there is none now. */
 export function ServiceName({ name }) {

@@ -1,13 +1,12 @@
-//! The picture of the swarm: nodes as columns, services as rows, tasks as cells. A cell belongs to a place such as web.2, not to a task: when
-//! the task is replaced on another node, its cell moves there.
-//!
-//! Each part follows only the news that it shows, and is drawn again only where it says something else.
+//! The picture of the swarm: nodes are columns, services are rows, and tasks are cells. A cell belongs to a
+//! slot such as web.2, so it moves when its task is replaced on another node. Each component subscribes only
+//! to the data that it shows.
 
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact-htm.js";
-import { layout, placeOf } from "./core/layout.js";
+import { layout, positionOf } from "./core/layout.js";
 import { live, subscribe } from "./stream.js";
 import { Arcs } from "./arcs.js";
-import { Cells, Told } from "./cells.js";
+import { Cells, Captions } from "./cells.js";
 import { Bands, Heads } from "./heads.js";
 import { Names } from "./names.js";
 import { Hint } from "./hint.js";
@@ -17,38 +16,38 @@ export function Picture({ model }) {
   const plan = useRef(null);
   const space = useSpace(frame);
   const hasTraffic = useTraffic();
-  const [pointed, point] = useState(null);
+  const [hovered, setHovered] = useState(null);
   if (space) plan.current = layout(model, { ...space, hasTraffic }, plan.current);
   return html`<section class="picture" ref=${frame} aria-label="Tasks by service and node">
-    ${plan.current && html`<${Parts} plan=${plan.current} model=${model} width=${space.width} pointed=${pointed} point=${point} />`}
+    ${plan.current && html`<${Parts} plan=${plan.current} model=${model} width=${space.width} hovered=${hovered} setHovered=${setHovered} />`}
   </section>`;
 }
 
-function Parts({ plan, model, width, pointed, point }) {
-  const at = pointed?.key && model.cells.find((cell) => cell.key === pointed.key);
-  const service = at ? at.task.service : pointed?.service;
-  const over = (event) => point((old) => pointedAt(event.target, old));
+function Parts({ plan, model, width, hovered, setHovered }) {
+  const at = hovered?.key && model.cells.find((cell) => cell.key === hovered.key);
+  const service = at ? at.task.service : hovered?.service;
+  const over = (event) => setHovered((old) => hoverTarget(event.target, old));
   return html`<${Heads} plan=${plan} model=${model} />
     <div class="comb" style=${{ height: `${plan.height}px` }} onPointerOver=${over} onfocusin=${over}
-      onPointerLeave=${() => point(null)} onfocusout=${() => point(null)} onKeyDown=${(event) => step(event, plan, model)}>
-      <${Bands} plan=${plan} model=${model} lit=${at?.task.node} />
-      <${Names} plan=${plan} model=${model} lit=${service} />
-      ${plan.margin > 0 && html`<${Arcs} plan=${plan} model=${model} lit=${service} />`}
+      onPointerLeave=${() => setHovered(null)} onfocusout=${() => setHovered(null)} onKeyDown=${(event) => step(event, plan, model)}>
+      <${Bands} plan=${plan} model=${model} highlighted=${at?.task.node} />
+      <${Names} plan=${plan} model=${model} highlighted=${service} />
+      ${plan.margin > 0 && html`<${Arcs} plan=${plan} model=${model} highlighted=${service} />`}
       <${Cells} plan=${plan} model=${model} width=${width} />
-      ${plan.isTold && html`<${Told} plan=${plan} model=${model} />`}
-      ${at && !plan.isTold && html`<${Hint} cell=${at} model=${model} plan=${plan} width=${width} />`}
+      ${plan.hasCaptions && html`<${Captions} plan=${plan} model=${model} />`}
+      ${at && !plan.hasCaptions && html`<${Hint} cell=${at} model=${model} plan=${plan} width=${width} />`}
     </div>`;
 }
 
-/** Once there was traffic, there is room for it. */
+/** Whether any traffic was seen. The margin for arcs then stays. */
 function useTraffic() {
   const [has, set] = useState(live.edges.length > 0);
   useLayoutEffect(() => subscribe(() => live.edges.length > 0 && set(true), ["traffic"]), []);
   return has;
 }
 
-/** The same object as before if nothing else is pointed at, so that nothing is drawn anew. */
-function pointedAt(target, old) {
+/** Returns the old object if the target is unchanged, which avoids a render. */
+function hoverTarget(target, old) {
   const { key } = target.closest(".cell")?.dataset || {};
   const { service } = target.closest("[data-service]")?.dataset || {};
   if (!key && !service) return null;
@@ -83,16 +82,16 @@ function step(event, plan, model) {
   const own = direction && cellOf(event.target.dataset?.key);
   if (!own) return;
   event.preventDefault();
-  const from = placeOf(plan, own);
+  const from = positionOf(plan, own);
   let best = null;
-  let least = Infinity;
+  let bestScore = Infinity;
   for (const cell of model.cells) {
-    const place = placeOf(plan, cell);
-    const [x, y] = [place.x - from.x, place.y - from.y];
+    const position = positionOf(plan, cell);
+    const [x, y] = [position.x - from.x, position.y - from.y];
     const ahead = x * direction[0] + y * direction[1];
-    const aside = Math.abs(x * direction[1]) + Math.abs(y * direction[0]);
-    if (ahead <= 1 || aside > ahead * 3) continue;
-    if (ahead + 3 * aside < least) [best, least] = [cell, ahead + 3 * aside];
+    const lateral = Math.abs(x * direction[1]) + Math.abs(y * direction[0]);
+    if (ahead <= 1 || lateral > ahead * 3) continue;
+    if (ahead + 3 * lateral < bestScore) [best, bestScore] = [cell, ahead + 3 * lateral];
   }
   if (best) event.currentTarget.querySelector(`[data-key="${CSS.escape(best.key)}"]`)?.focus();
 }

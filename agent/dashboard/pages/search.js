@@ -2,34 +2,34 @@
 
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
-import { Dot, lookText, nodeLink, serviceLink, taskLink } from "./parts.js";
-import { wordsOf } from "./heads.js";
+import { Dot, statusText, nodeLink, serviceLink, taskLink } from "./parts.js";
+import { describeNode } from "./heads.js";
 
-const MOST = 9;
+const MAX_RESULTS = 9;
 
-/** What each thing is called, what is said of it, and its address. Names that begin with the words come first. */
-function find(words) {
+/** Returns the name, description and address of each match. Prefix matches come first. */
+function find(query) {
   if (!live.model) return [];
   const all = [
     ...live.model.services.map((one) => ({ name: one.name, text: "service", address: serviceLink(one.name), service: one })),
-    ...live.model.nodes.map((one) => ({ name: one.name, text: `node, ${wordsOf(one)}`, address: nodeLink(one.name) })),
+    ...live.model.nodes.map((one) => ({ name: one.name, text: `node, ${describeNode(one)}`, address: nodeLink(one.name) })),
     ...live.model.cells.map((cell) => {
       const service = live.model.byId.get(cell.task.service);
-      return { name: cell.name, text: `task, ${lookText(cell)}`, address: taskLink(service.name, cell.name), service };
+      return { name: cell.name, text: `task, ${statusText(cell)}`, address: taskLink(service.name, cell.name), service };
     }),
   ];
-  const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-  const found = all.filter((one) => wanted.every((word) => one.name.toLowerCase().includes(word)));
-  const rank = (one) => (one.name.toLowerCase().startsWith(wanted[0] || "") ? 0 : 1);
-  return found.sort((a, b) => rank(a) - rank(b)).slice(0, MOST);
+  const terms = query.toLowerCase().split(/\s+/).filter(Boolean);
+  const found = all.filter((one) => terms.every((word) => one.name.toLowerCase().includes(word)));
+  const rank = (one) => (one.name.toLowerCase().startsWith(terms[0] || "") ? 0 : 1);
+  return found.sort((a, b) => rank(a) - rank(b)).slice(0, MAX_RESULTS);
 }
 
 export function Search({ close }) {
   const dialog = useRef(null);
-  const [words, setWords] = useState("");
+  const [query, setQuery] = useState("");
   const [at, setAt] = useState(0);
   useLayoutEffect(() => dialog.current.showModal(), []);
-  const found = find(words);
+  const found = find(query);
   const key = (event) => {
     const by = { ArrowDown: 1, ArrowUp: -1 }[event.key];
     if (by) {
@@ -41,13 +41,13 @@ export function Search({ close }) {
     }
   };
   const input = (event) => {
-    setWords(event.target.value);
+    setQuery(event.target.value);
     setAt(0);
   };
   const click = (event) => (event.target === dialog.current || event.target.closest("a")) && dialog.current.close();
   return html`<dialog class="search" ref=${dialog} onClose=${close} onClick=${click} aria-label="Search">
     <input type="search" placeholder="Service, node or task" role="combobox" aria-label="Service, node or task" aria-expanded="true"
-      aria-controls="found" aria-activedescendant=${found[at] ? `found${at}` : null} value=${words} onInput=${input} onKeyDown=${key} autofocus />
+      aria-controls="found" aria-activedescendant=${found[at] ? `found${at}` : null} value=${query} onInput=${input} onKeyDown=${key} autofocus />
     <ul id="found" role="listbox" aria-label="Found">
       ${found.map(
         (one, index) => html`<li role="none" key=${one.address}>

@@ -1,8 +1,8 @@
-//! The page of a service: how many of its tasks run and why not all, its update as it goes, its tasks, whom it talks to, and its log.
+//! The page of a service: its task counts, update progress, tasks, traffic peers and log.
 
 import { html } from "./vendor/preact-htm.js";
-import { ask, live } from "./stream.js";
-import { Age, Dot, Remedy, ServiceName, Spark, useAnswer, useLive } from "./parts.js";
+import { request, live } from "./stream.js";
+import { Age, Dot, Remedy, ServiceName, Spark, useRequest, useLive } from "./parts.js";
 import { isOld } from "./core/model.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
@@ -20,7 +20,7 @@ export function Service({ name, query }) {
       <p>${imageName(service.image)}</p></div>
     <${Running} service=${service} />
     <${Update} service=${service} />
-    <${Why} service=${service} />
+    <${Explanation} service=${service} />
     <div class="sides">
       <div class="main">
         <${Tasks} cells=${service.cells} by="node" chosen=${task} />
@@ -32,21 +32,21 @@ export function Service({ name, query }) {
 
 function Running({ service }) {
   useLive("load");
-  const past = live.history.get(service.id);
-  const now = past?.at(-1);
+  const samples = live.history.get(service.id);
+  const now = samples?.at(-1);
   const kinds = { cron: "runs by its schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
   const isShort = service.running < service.wanted && !/job|cron/.test(service.mode);
-  const look = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
+  const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
   return html`<div class="running">
-    <p class="big ${look}"><b>${service.running}</b>
+    <p class="big ${appearance}"><b>${service.running}</b>
       ${service.mode === "cron" ? " running now" : ` of ${service.wanted} run`}
       ${kinds[service.mode] && html`<small>${kinds[service.mode]}</small>`}</p>
     ${
       now &&
       html`<div class="figure"><span>CPU <b>${short(now.cpu)}</b></span>
-        <${Spark} past=${past} field="cpu" most=${0.05} label="CPU in the last three minutes" /></div>
+        <${Spark} samples=${samples} field="cpu" max=${0.05} label="CPU in the last three minutes" /></div>
       <div class="figure"><span>Memory <b>${bytes(now.memory)}</b></span>
-        <${Spark} past=${past} field="memory" label="Memory in the last three minutes" /></div>`
+        <${Spark} samples=${samples} field="memory" label="Memory in the last three minutes" /></div>`
     }
     ${live.state.can_change && html`<${Change} service=${service} />`}
   </div>`;
@@ -73,17 +73,17 @@ function Update({ service }) {
 }
 
 /** The manager's own explanation, when tasks are missing. */
-function Why({ service }) {
+function Explanation({ service }) {
   const isShort = service.running < service.wanted && service.mode !== "cron" && service.update?.state !== "updating";
-  const load = async () => (isShort ? ask(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
-  const { value, error } = useAnswer(load, [isShort, service.running, service.wanted, service.updated_at]);
-  const told = (value || []).slice(1).filter((one) => one.text);
+  const load = async () => (isShort ? request(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
+  const { value, error } = useRequest(load, [isShort, service.running, service.wanted, service.updated_at]);
+  const explanations = (value || []).slice(1).filter((one) => one.text);
   if (error) return html`<p class="bad">${`Why tasks are missing could not be asked: ${error}`}</p>`;
-  if (told.length === 0) return null;
+  if (explanations.length === 0) return null;
   return html`<ul class="findings" aria-label="Why tasks are missing">
-    ${told.map(
+    ${explanations.map(
       (one) => html`<li class="warning" key=${one.text}><span class="level">Why</span><span class="what">${one.text}
-      ${one.nodes.map((answer) => html`<small>${answer.node}: ${answer.reasons.map((reason) => reason.text).join(", ")}</small>`)}</span>
+      ${one.nodes.map((entry) => html`<small>${entry.node}: ${entry.reasons.map((reason) => reason.text).join(", ")}</small>`)}</span>
       <${Remedy} text=${one.remedy} /></li>`,
     )}
   </ul>`;
@@ -93,14 +93,14 @@ function Facts({ service }) {
   useLive("traffic");
   const { networks } = live.state;
   const facts = [
-    ["Reached at", [...service.hosts, ...service.ports.map(portText)].map((way) => html`<span class="code">${way}</span>`)],
-    ["Talks with", talks(service.name).map((talk) => html`<${Talk} talk=${talk} />`)],
+    ["Reached at", [...service.hosts, ...service.ports.map(portText)].map((endpoint) => html`<span class="code">${endpoint}</span>`)],
+    ["Talks with", peersOf(service.name).map((peer) => html`<${Peer} peer=${peer} />`)],
     ["Networks", service.networks.map((id) => html`<span>${networks[id]?.name || id}</span>`)],
     ["Changed", [html`<${Age} since=${service.updated_at} /> ago`]],
     ["Created", [html`<${Age} since=${service.created_at} /> ago`]],
   ];
   const shown = facts.filter(([, values]) => values.length > 0);
-  return html`<dl class="facts">${shown.map(([word, values]) => html`<div><dt>${word}</dt>${values.map((value) => html`<dd>${value}</dd>`)}</div>`)}</dl>`;
+  return html`<dl class="facts">${shown.map(([label, values]) => html`<div><dt>${label}</dt>${values.map((value) => html`<dd>${value}</dd>`)}</div>`)}</dl>`;
 }
 
 function portText(port) {
@@ -108,23 +108,23 @@ function portText(port) {
   return `port ${port.published || "of the node's choice"}${protocol} → ${port.target}${port.mode === "host" ? " on its node" : ""}`;
 }
 
-/** Each service that this one talks with, with the bytes of both ways. */
-function talks(name) {
-  const talks = new Map();
+/** Returns the service's peers, with the bytes of both directions. */
+function peersOf(name) {
+  const peers = new Map();
   for (const edge of live.edges) {
     if (edge.from === edge.to || (edge.from !== name && edge.to !== name)) continue;
     const other = edge.from === name ? edge.to : edge.from;
-    const talk = talks.get(other) || { other, in: 0, out: 0, dropped: 0, reason: "" };
-    talk[edge.from === name ? "out" : "in"] += edge.bytes;
-    talk.dropped += edge.dropped;
-    talk.reason ||= edge.reason;
-    talks.set(other, talk);
+    const peer = peers.get(other) || { other, in: 0, out: 0, dropped: 0, reason: "" };
+    peer[edge.from === name ? "out" : "in"] += edge.bytes;
+    peer.dropped += edge.dropped;
+    peer.reason ||= edge.reason;
+    peers.set(other, peer);
   }
-  return [...talks.values()];
+  return [...peers.values()];
 }
 
-function Talk({ talk }) {
-  return html`<${ServiceName} name=${talk.other} />
-    <small class="rate">${talk.in > 0 && `in ${rate(talk.in)} `}${talk.out > 0 && `out ${rate(talk.out)}`}</small>
-    ${talk.dropped > 0 && html`<small class="bad">${talk.dropped} packets dropped: ${talk.reason}</small>`}`;
+function Peer({ peer }) {
+  return html`<${ServiceName} name=${peer.other} />
+    <small class="rate">${peer.in > 0 && `in ${rate(peer.in)} `}${peer.out > 0 && `out ${rate(peer.out)}`}</small>
+    ${peer.dropped > 0 && html`<small class="bad">${peer.dropped} packets dropped: ${peer.reason}</small>`}`;
 }

@@ -1,21 +1,21 @@
-//! The page's only source of live data: logs in, reads the stream of the swarm, and tells the parts of the page when something changed.
-//! Also all other requests to the manager.
+//! The page's only source of live data. Logs in, reads the swarm's event stream, and notifies subscribers.
+//! Also sends all other requests to the manager.
 
 import { derive } from "./core/model.js";
 
-/** How many loads are remembered, one every two seconds. */
-const REMEMBERED = 90;
-/** A page in the background costs the manager nothing after this time. */
-const HIDDEN = 60000;
-/** From the end of a stream to the next one. */
-const AGAIN = 1500;
-/** Where the browser keeps the token. Unlike cookies, this is not sent to the services that answer on other ports of the host. */
-const TOKEN = "token";
+/** The number of load samples to keep, one every two seconds. */
+const MAX_SAMPLES = 90;
+/** A background page closes its stream after this time. */
+const HIDDEN_TIMEOUT_MS = 60000;
+/** The delay before reconnecting. */
+const RECONNECT_DELAY_MS = 1500;
+/** The token's key in local storage. Unlike a cookie, it is not sent to other ports of the host. */
+const TOKEN_KEY = "token";
 
 /** `status`: `connecting`, `live`, `lost`, or `login` when the session is over. */
 export const live = {
   status: "connecting",
-  refusal: "",
+  errorMessage: "",
   state: null,
   model: null,
   load: { nodes: {}, tasks: {} },
@@ -23,57 +23,60 @@ export const live = {
   edges: [],
 };
 
-/** Each reader with the parts of the news that it wants. */
-const readers = new Map();
-/** What readers are told before the next frame. */
-const news = new Set();
-/** Who talks to whom, by both names. */
+/** Maps each subscriber to the parts that it follows. */
+const subscribers = new Map();
+/** The changed parts to announce before the next frame. */
+const pending = new Set();
+/** Traffic edges, keyed by both names. */
 let edges = {};
 /** Ends the stream. */
 let stop = new AbortController();
 let hiddenTimer = 0;
 
-/** Calls `reader` before the next frame after each change of these parts (`swarm`, `load` or `traffic`); answers how to end that. */
-export function subscribe(reader, parts) {
-  readers.set(reader, parts);
-  return () => readers.delete(reader);
+/**
+ * Calls `subscriber` before the next frame after one of these parts changes: `swarm`, `load` or `traffic`.
+ * Returns a function that unsubscribes.
+ */
+export function subscribe(subscriber, parts) {
+  subscribers.set(subscriber, parts);
+  return () => subscribers.delete(subscriber);
 }
 
-function tell(part) {
-  news.add(part);
-  if (news.size > 1) return;
+function notify(part) {
+  pending.add(part);
+  if (pending.size > 1) return;
   requestAnimationFrame(() => {
-    const told = new Set(news);
-    news.clear();
-    for (const [reader, parts] of [...readers]) if (parts.some((part) => told.has(part))) reader();
+    const changed = new Set(pending);
+    pending.clear();
+    for (const [subscriber, parts] of [...subscribers]) if (parts.some((part) => changed.has(part))) subscriber();
   });
 }
 
-/** Keeps the token of the address, then follows the swarm. */
-export function begin() {
+/** Stores the token from the URL, then connects. */
+export function start() {
   const token = location.hash.slice(1);
   if (token) {
     history.replaceState(null, "", location.pathname + location.search);
-    localStorage.setItem(TOKEN, token);
+    localStorage.setItem(TOKEN_KEY, token);
   }
   connect();
-  document.addEventListener("visibilitychange", rest);
+  document.addEventListener("visibilitychange", onVisibilityChange);
 }
 
 /** Ends the session of this browser. */
-export const leave = () => refuse("You are logged out.");
+export const logOut = () => endSession("You are logged out.");
 
-function refuse(text) {
-  localStorage.removeItem(TOKEN);
+function endSession(text) {
+  localStorage.removeItem(TOKEN_KEY);
   live.status = "login";
-  live.refusal = text;
+  live.errorMessage = text;
   stop.abort();
-  tell("swarm");
+  notify("swarm");
 }
 
-/** Follows the stream, again and again until it is stopped. */
+/** Reads the stream, and reconnects until it is stopped. */
 async function connect() {
-  if (!localStorage.getItem(TOKEN)) return refuse("");
+  if (!localStorage.getItem(TOKEN_KEY)) return endSession("");
   stop = new AbortController();
   const { signal } = stop;
   while (!signal.aborted) {
@@ -84,8 +87,8 @@ async function connect() {
     }
     if (signal.aborted) return;
     live.status = "lost";
-    tell("swarm");
-    await new Promise((resolve) => setTimeout(resolve, AGAIN));
+    notify("swarm");
+    await new Promise((resolve) => setTimeout(resolve, RECONNECT_DELAY_MS));
   }
 }
 
@@ -106,13 +109,13 @@ async function read(body) {
   }
 }
 
-function rest() {
+function onVisibilityChange() {
   clearTimeout(hiddenTimer);
-  if (document.hidden) hiddenTimer = setTimeout(() => stop.abort(), HIDDEN);
+  if (document.hidden) hiddenTimer = setTimeout(() => stop.abort(), HIDDEN_TIMEOUT_MS);
   else if (stop.signal.aborted && live.status !== "login") connect();
 }
 
-/** The first event of a stream. All others say only what has changed since. */
+/** Handles the first event of a stream. Later events are deltas. */
 function all(state) {
   live.load = { nodes: {}, tasks: {} };
   live.edges = [];
@@ -130,10 +133,10 @@ function show(state) {
   live.state = state;
   live.status = "live";
   live.model = derive(state, live.model);
-  tell("swarm");
+  notify("swarm");
 }
 
-/** `null` stands for what is gone. */
+/** A `null` value deletes the object. */
 function merge(objects, changes) {
   for (const [id, value] of Object.entries(changes || {})) {
     if (value === null) delete objects[id];
@@ -152,46 +155,46 @@ function load({ nodes, tasks }) {
     if (service) services[service].memory += task.memory;
   }
   for (const [id, one] of [...Object.entries(load.nodes), ...Object.entries(services)]) {
-    const past = live.history.get(id) || [];
-    past.push({ cpu: one.cpu, memory: one.memory });
-    if (past.length > REMEMBERED) past.shift();
-    live.history.set(id, past);
+    const samples = live.history.get(id) || [];
+    samples.push({ cpu: one.cpu, memory: one.memory });
+    if (samples.length > MAX_SAMPLES) samples.shift();
+    live.history.set(id, samples);
   }
-  tell("load");
+  notify("load");
 }
 
 function traffic(changes) {
   live.edges = Object.values(merge(edges, changes.edges));
-  tell("traffic");
+  notify("traffic");
 }
 
-async function messageOf(answer) {
-  const text = await answer.text();
+async function messageOf(response) {
+  const text = await response.text();
   try {
     return JSON.parse(text).message || text;
   } catch {
-    return text || `the manager answered ${answer.status}`;
+    return text || `the manager returned ${response.status}`;
   }
 }
 
-/** A request to the manager's API, with its answer's JSON. Errors have the manager's own text. */
-export async function ask(path, body) {
-  const answer = await open(path, body);
-  const text = await answer.text();
+/** Calls the manager's API, and returns the parsed response. Errors carry the manager's message. */
+export async function request(path, body) {
+  const response = await open(path, body);
+  const text = await response.text();
   return text ? JSON.parse(text) : null;
 }
 
-/** As `ask`, with the answer as it comes. `signal` ends it. */
+/** Like `request`, but returns the raw response. `signal` aborts it. */
 export async function open(path, body, signal) {
-  const options = { signal, headers: { Authorization: `Bearer ${localStorage.getItem(TOKEN)}` } };
+  const options = { signal, headers: { Authorization: `Bearer ${localStorage.getItem(TOKEN_KEY)}` } };
   if (body !== undefined) {
     options.method = "POST";
     options.headers["Content-Type"] = "application/json";
     options.body = JSON.stringify(body);
   }
-  const answer = await fetch(`/api${path}`, options);
-  if (answer.ok) return answer;
-  const message = await messageOf(answer);
-  if (answer.status === 401) refuse(message);
+  const response = await fetch(`/api${path}`, options);
+  if (response.ok) return response;
+  const message = await messageOf(response);
+  if (response.status === 401) endSession(message);
   throw new Error(message);
 }

@@ -1,4 +1,4 @@
-//! The first page: one sentence on the swarm, what is wrong with its remedy, and the picture.
+//! The start page: a summary, the findings with their remedies, and the picture.
 
 import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
@@ -22,13 +22,13 @@ export function Swarm() {
         ${updating.length > 0 && ` ${plural(updating.length, "update")} under way.`}
       </p>
     </div>
-    <${Wrong} />
+    <${Problems} />
     ${model.services.length === 0 && html`<${Empty} />`}
     <${Picture} model=${model} />
   `;
 }
 
-function Wrong() {
+function Problems() {
   useLive("traffic");
   return html`<${Findings} all=${findings(live.state, live.edges)} />`;
 }

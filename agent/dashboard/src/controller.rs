@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_name_an_address_that_browsers_reach() {
+    fn links_use_reachable_address() {
         let host = |listen: &str, own: &str| authority(listen.parse().unwrap(), own);
         assert_eq!(host("127.0.0.1:2378", "192.0.2.1"), "localhost:2378");
         assert_eq!(host("0.0.0.0:2378", "192.0.2.1"), "192.0.2.1:2378");

@@ -55,13 +55,13 @@ pub enum EngineError {
         status: u16,
         message: String,
     },
-    #[error("{operation} {object}: the Docker Engine does not answer")]
+    #[error("{operation} {object}: the Docker Engine does not respond")]
     Unreachable {
         operation: &'static str,
         object: String,
         source: Box<BollardError>,
     },
-    #[error("{operation} {object}: no answer from the Docker Engine within {seconds} s")]
+    #[error("{operation} {object}: no response from the Docker Engine within {seconds} s")]
     Timeout {
         operation: &'static str,
         object: String,
@@ -150,9 +150,9 @@ impl Engine {
     /// # Errors
     /// Returns an [`EngineError`] if the call fails. The version is then unchanged.
     pub async fn negotiate(&self) -> Result<(), EngineError> {
-        let docker = self.client("ask the version of", "the Docker Engine")?;
+        let docker = self.client("query the version of", "the Docker Engine")?;
         let version = with_timeout(
-            "ask the version of",
+            "query the version of",
             "the Docker Engine",
             READ_TIMEOUT,
             docker.version(),
@@ -367,7 +367,7 @@ impl Engine {
             );
             if let Err(error) = joined.await {
                 if let Err(second) = self.remove(&id).await {
-                    tracing::warn!(container = %id, error = %chain(&second), "remove a half-made container");
+                    tracing::warn!(container = %id, error = %chain(&second), "remove a partially created container");
                 }
                 return Err(error);
             }
@@ -591,7 +591,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_driver_is_told_as_that_of_overlay_networks() {
+    fn skep_driver_is_reported_as_overlay() {
         let info = PluginsInfo {
             network: Some(["bridge", DRIVER].map(String::from).to_vec()),
             ..PluginsInfo::default()
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn users_read_no_words_of_libraries() {
+    async fn errors_hide_library_messages() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("engine.sock");
         // The socket exists, but nobody listens on it.
@@ -611,7 +611,7 @@ mod tests {
         let text = chain(&Engine::new(socket).info().await.unwrap_err());
         assert_eq!(
             text,
-            "ask the Docker Engine: the Docker Engine does not answer: connection refused"
+            "ask the Docker Engine: the Docker Engine does not respond: connection refused"
         );
     }
 }

@@ -53,8 +53,9 @@ impl GatewayFiles {
             (&self.private_dir, 0o700),
             (&self.shared_dir(), 0o755),
         ] {
-            let made = DirBuilder::new().recursive(true).mode(mode).create(dir);
-            made.and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
+            let created = DirBuilder::new().recursive(true).mode(mode).create(dir);
+            created
+                .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
                 .on_file("make", dir)?;
         }
         let current_exe = std::env::current_exe().on_file("find", "/proc/self/exe")?;

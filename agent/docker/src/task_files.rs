@@ -60,7 +60,7 @@ impl TaskFiles {
         let directory = self.memory.join(task_id);
         remove(&directory)?;
         let mounted = fs::create_dir_all(&directory).and_then(|()| mount_tmpfs(&directory));
-        mounted.on_file("make the file system in memory", &directory)?;
+        mounted.on_file("create the tmpfs", &directory)?;
         let mut mounts = Vec::with_capacity(files.len());
         for (number, file) in files.iter().enumerate() {
             let path = directory.join(number.to_string());
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_made_for_a_task_is_found_and_goes() {
+    fn task_files_are_listed_and_removed() {
         let dir = tempfile::tempdir().unwrap();
         let files = TaskFiles::new(&dir.path().join("state"), &dir.path().join("run"));
         assert_eq!(files.task_ids().unwrap(), BTreeSet::new());

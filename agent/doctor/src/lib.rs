@@ -115,8 +115,7 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
     match skep_client::get_bytes("/skep/findings").await {
         Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
         Err(error) => {
-            let text =
-                format!("the agent does not answer, so nothing looks after this node's tasks: {error:#}");
+            let text = format!("the agent does not respond, so this node's tasks are not managed: {error:#}");
             let finding = Finding::error(
                 "agent",
                 text,

@@ -51,7 +51,7 @@ fn all_names(dir: &Path, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_page_explains_every_finding() {
+fn docs_explain_every_finding() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = BTreeSet::new();
     for member in std::fs::read_dir(root.join("agent")).unwrap() {

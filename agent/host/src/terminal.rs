@@ -86,7 +86,7 @@ mod tests {
     const EVIL: &str = "a\x1b]52;c;eA==\x07\r\x08\x7f\u{9b}2J\u{202e}ü\n\tb";
 
     #[test]
-    fn only_lines_and_tabs_reach_the_terminal() {
+    fn strips_control_characters_except_newline_and_tab() {
         let shown = "a\\u001b]52;c;eA==\\u0007\\u000d\\u0008\\u007f\\u009b2J\\u202eü\n\tb";
         assert_eq!(sanitize(EVIL), shown);
     }

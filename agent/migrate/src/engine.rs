@@ -75,7 +75,7 @@ pub enum MigrateCommand {
         #[command(flatten)]
         reach: SshOptions,
     },
-    /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
+    /// Create a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
         #[arg(value_name = "DIR")]
@@ -93,13 +93,13 @@ pub enum MigrateCommand {
     },
     /// Before a rescue: protect this host's volumes and images from pruning, and leave its swarm
     Leave {
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
     },
     /// After a rescue: stop protecting this host's volumes and images from pruning
     Release {
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -131,11 +131,11 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             consent,
             addresses,
         } => {
-            let folder = docker_swarm_dir().await;
+            let swarm_dir = docker_swarm_dir().await;
             let mut reader = SwarmReader::new(source).await?;
-            reader.detect_leader(&folder).await;
+            reader.detect_leader(&swarm_dir).await;
             let addresses = AddressOptions::from(addresses);
-            if !multi_host::is_multi_host(&folder, &mut reader)? {
+            if !multi_host::is_multi_host(&swarm_dir, &mut reader)? {
                 ensure!(host.is_none(), "this swarm has only one host: leave its name out");
                 return in_place::run(reader, consent, addresses).await;
             }
@@ -145,14 +145,14 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
                     .is_empty(),
                 "the hosts keep the addresses that they have in Docker Swarm: leave the options for addresses out"
             );
-            multi_host::run(folder, reader, reach, consent, host).await
+            multi_host::run(swarm_dir, reader, reach, consent, host).await
         }
         MigrateCommand::Status { key_file, reach } => status(key_file, reach).await,
         MigrateCommand::Serve => multi_host::serve::run().await,
         MigrateCommand::Undo { options, reach } => {
-            let folder = docker_swarm_dir().await;
-            match MigrationRecord::path(&folder).exists() {
-                true => multi_host::undo(folder, reach, options).await,
+            let swarm_dir = docker_swarm_dir().await;
+            match MigrationRecord::path(&swarm_dir).exists() {
+                true => multi_host::undo(swarm_dir, reach, options).await,
                 false => undo::run(options).await,
             }
         }
@@ -208,7 +208,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
         }
     }
     let next = match is_local {
-        false => "`skep migrate rescue` makes a Skep swarm from these files.",
+        false => "`skep migrate rescue` creates a Skep swarm from these files.",
         true => {
             "`skep migrate run` moves this host. Its services pause while their containers stop and start."
         }

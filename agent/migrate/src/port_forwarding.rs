@@ -109,5 +109,5 @@ async fn send_request(host: Option<&HostTable>) -> anyhow::Result<Reply> {
     let reply = timeout(AGENT_TIMEOUT, call)
         .await
         .unwrap_or_else(|elapsed| Err(elapsed.into()));
-    reply.with_context(|| format!("ask the agent at {}", path.display()))
+    reply.with_context(|| format!("query the agent at {}", path.display()))
 }

@@ -19,7 +19,7 @@ use crate::core::translate::{TranslateOptions, Translation, node_named, translat
 const ENGINES: [&str; 2] = ["debian-12", "debian-13"];
 const NOW: Timestamp = 2_000_000_000_000_000_000;
 
-/// One recorded folder.
+/// One recorded swarm directory.
 #[derive(Debug)]
 struct Recording(PathBuf);
 

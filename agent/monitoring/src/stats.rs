@@ -1,5 +1,5 @@
 //! Measures CPU, memory, network, disks and dropped packets of this node and its tasks, but only on request
-//! (`GET /skep/measure`). `control/model/src/stats.rs` explains each figure.
+//! (`GET /skep/measure`). `control/model/src/stats.rs` explains each metric.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -60,10 +60,10 @@ async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
         match timeout(DATA_ROOT_TIMEOUT, host_context.engine.info()).await {
             Ok(Ok(info)) => *cached = Some((Instant::now(), info.data_root)),
             Ok(Err(error)) => {
-                tracing::debug!(error = %chain(&error), "Docker did not say where its files are");
+                tracing::debug!(error = %chain(&error), "Docker did not report its data directory");
             }
             Err(_) => {
-                tracing::debug!("Docker takes long to say where its files are");
+                tracing::debug!("Docker is slow to report its data directory");
                 // Restart the cache's TTL. Otherwise each scrape of a busy node would wait for the timeout,
                 // and add to the Engine's load.
                 if let Some((queried_at, _)) = &mut *cached {

@@ -628,7 +628,7 @@ async fn apply(plane: &DataPlaneHandle) -> Result<(), DriverError> {
     let (reply, response) = oneshot::channel();
     plane.apply.send(reply).await.map_err(|_| stopped())?;
     let result = timeout(DATA_PLANE_TIMEOUT, response).await;
-    let result = result.map_err(|_| DriverError::NotApplied("it did not answer in time".to_string()))?;
+    let result = result.map_err(|_| DriverError::NotApplied("it did not respond in time".to_string()))?;
     result.map_err(|_| stopped())?.map_err(DriverError::NotApplied)
 }
 

@@ -201,7 +201,7 @@ fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
         } = busy;
         let endpoint = format!("port {port}/{transport} of {address}");
         if source.kind() != std::io::ErrorKind::AddrInUse {
-            return format!("DNS cannot answer on {endpoint}: {}", chain(source));
+            return format!("DNS cannot listen on {endpoint}: {}", chain(source));
         }
         let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
             // A port that the agent itself has bound is reserved for a published service.
@@ -209,7 +209,7 @@ fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
             Some((name, pid)) => format!("{name} (pid {pid})"),
             None => "a service that publishes it, or by a process that could not be found".to_string(),
         };
-        format!("DNS cannot answer on {endpoint}: it is taken by {owner}")
+        format!("DNS cannot listen on {endpoint}: it is taken by {owner}")
     };
     busy.map(describe).collect()
 }

@@ -97,11 +97,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_table_does_not_wait_for_the_next_period() {
-        let mut pace = GcTimer::new();
-        let began = Instant::now();
+        let mut timer = GcTimer::new();
+        let start = Instant::now();
         for (is_under_pressure, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
-            pace.wait(|| is_under_pressure).await;
-            assert_eq!(began.elapsed().as_secs(), second);
+            timer.wait(|| is_under_pressure).await;
+            assert_eq!(start.elapsed().as_secs(), second);
         }
     }
 }

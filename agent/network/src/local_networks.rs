@@ -139,7 +139,7 @@ mod tests {
 
     /// The Engine lists a network with the options that it was created with.
     #[test]
-    fn a_network_that_the_driver_forgot_is_learned_again() {
+    fn network_unknown_to_driver_is_registered_again() {
         let mut app = NetworkAssignment {
             name: "app".to_string(),
             ipam: vec![IpamConfig::default()],
@@ -148,14 +148,14 @@ mod tests {
         app.ipam[0].subnet = "10.0.1.0/24".to_string();
         (app.network_id, app.vni, app.internal) = ("n1".to_string(), 4097, true);
         app.ipam[0].gateway = "10.0.1.1/24".to_string();
-        let asked = local_network_request(&app);
+        let request = local_network_request(&app);
         let listed = Network {
             id: Some("e1".to_string()),
-            name: Some(asked.name),
-            labels: asked.labels,
-            ipam: asked.ipam,
-            options: asked.options,
-            internal: asked.internal,
+            name: Some(request.name),
+            labels: request.labels,
+            ipam: request.ipam,
+            options: request.options,
+            internal: request.internal,
             ..Default::default()
         };
         let mut records = DriverRecords::default();

@@ -118,7 +118,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     };
     if !matches!(ended, Ok(Some(_))) {
         notify(&[NotifyState::Stopping]);
-        tracing::info!("stopping; containers go on running");
+        tracing::info!("stopping; containers keep running");
     }
     daemon.hand_over(HANDOVER_TIMEOUT).await;
     api_shutdown.cancel();
@@ -210,7 +210,7 @@ async fn is_docker_running() -> bool {
     match systemd::property("docker.service", "ActiveState").await {
         Ok(state) => state == "active",
         Err(error) => {
-            tracing::debug!(error = format!("{error:#}"), "ask systemd whether Docker runs");
+            tracing::debug!(error = format!("{error:#}"), "query systemd whether Docker runs");
             false
         }
     }
@@ -230,7 +230,7 @@ fn status_line(membership: &Membership) -> String {
         Membership::Inactive => "in no swarm".to_string(),
         Membership::Pending { error } if error.is_empty() => "not in its swarm yet".to_string(),
         Membership::Pending { error } => format!("not up yet: {error}"),
-        Membership::Broken { error } => format!("not whole: {error}"),
+        Membership::Broken { error } => format!("incomplete: {error}"),
         Membership::Locked { node_id } => format!("manager {node_id} is locked"),
         Membership::Worker(member) => format!("worker {} at {}", member.node_id, member.address),
         Membership::Manager(member, _) => format!("manager {} at {}", member.node_id, member.address),
@@ -278,18 +278,18 @@ async fn detect_swarm_mode(socket: &Path) -> PathBuf {
 }
 
 fn create_private_dir(path: &Path) -> anyhow::Result<()> {
-    let made = std::fs::DirBuilder::new()
+    let created = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path);
-    made.with_context(|| format!("make the state directory {}", path.display()))
+    created.with_context(|| format!("create the state directory {}", path.display()))
 }
 
 /// Binds the API socket with mode 0660 and group docker, if that exists. Anyone who may use the Engine may
 /// use Skep.
 fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     if let Some(parent) = path.parent() {
-        std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         bail!("another agent serves {} already", path.display());
@@ -358,8 +358,8 @@ mod tests {
                 "{error}"
             );
             assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());
-            for folder in [directory.path(), &options.state_dir] {
-                assert_eq!(std::fs::read_dir(folder).unwrap().count(), 1);
+            for dir in [directory.path(), &options.state_dir] {
+                assert_eq!(std::fs::read_dir(dir).unwrap().count(), 1);
             }
         }
     }

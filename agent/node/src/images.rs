@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_image_is_removed_only_if_two_searches_in_a_row_find_it_unneeded() {
+    async fn image_is_removed_after_two_scans_find_it_unused() {
         let searches = [Some("deployed old"), Some("old unsure"), None, Some("unsure")];
         let searches = RefCell::new(searches.into_iter());
         let unneeded = || {

@@ -121,7 +121,7 @@ pub async fn run(setup: Setup) {
         .await
         .is_err()
     {
-        tracing::warn!("the Engine is still making or starting containers");
+        tracing::warn!("the Engine is still creating or starting containers");
     }
 }
 
@@ -179,7 +179,7 @@ impl Reconciler {
                     tracing::info!(error = %chain(&error), "waiting for the Docker Engine");
                     if lost_at.elapsed() > ENGINE_RESTART_GRACE {
                         let problem =
-                            "the Docker Engine of this node does not answer: see systemctl status docker";
+                            "the Docker Engine of this node does not respond: see systemctl status docker";
                         self.worker
                             .channels
                             .reporter

@@ -129,7 +129,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
             status: session.node_status.clone(),
         });
         let reason = session.serve(client).await;
-        tracing::warn!(%reason, "the session starts anew");
+        tracing::warn!(%reason, "the session restarts");
         session.handle_disconnect(reason);
         sleep(RESTART_DELAY).await;
     }

@@ -29,7 +29,7 @@ const TEMP_SETTINGS: &str = "/run/skep/daemon.json";
 /// Runs before Docker stops.
 ///
 /// # Errors
-/// When Docker cannot be told to stop the containers.
+/// When Docker cannot be configured to stop the containers.
 pub async fn run() -> anyhow::Result<()> {
     // The unit is also stopped when the package is removed.
     if !systemd::is_stopping().await? {
@@ -37,7 +37,7 @@ pub async fn run() -> anyhow::Result<()> {
     }
     match skep_client::post_empty::<IgnoredAny>("/skep/shutdown").await {
         Ok(_) => tokio::time::sleep(PROPAGATION_DELAY).await,
-        Err(error) => say_error!("the other nodes are not told: {error:#}"),
+        Err(error) => say_error!("cannot notify the other nodes: {error:#}"),
     }
     let engine = Engine::new(engine_socket(None));
     let has_settings = Path::new(DAEMON_JSON).exists();

@@ -53,7 +53,7 @@ pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     socket.local_addr().context("standard input is no Unix socket")?;
     socket.set_nonblocking(true)?;
     let listener = UnixListener::from_std(socket).context("take the socket from systemd")?;
-    sd_notify::notify(&[NotifyState::Ready]).context("tell systemd")?;
+    sd_notify::notify(&[NotifyState::Ready]).context("notify systemd")?;
     let relay = Relay::new(agent, engine, Some("skep.service"), AGENT_WAIT_TIMEOUT);
     match relay.serve(listener).await {}
 }

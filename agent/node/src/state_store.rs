@@ -81,7 +81,10 @@ impl Storage {
             };
             let Ok(done) = tokio::time::timeout(limit, job).await else {
                 self.is_stalled = true;
-                self.report_problem(Some(format!("{} does not answer", describe_dir(&self.state_dir))));
+                self.report_problem(Some(format!(
+                    "{} does not respond",
+                    describe_dir(&self.state_dir)
+                )));
                 return;
             };
             (self.job, self.is_stalled) = (None, false);
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[skep_sim_kernel::test]
-    async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
+    async fn failed_write_is_retried_when_disk_recovers() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");
         let channels = MemberChannels::for_tests();

@@ -17,16 +17,16 @@ pub enum Error {
         side: StaticStr,
         errno: Errno,
     },
-    #[error("the target's disk is full: there is no room for {path}")]
+    #[error("the target's disk is full: there is no space for {path}")]
     DiskFull { path: String },
-    #[error("{path} changed during the last pass: a program still writes to the folder")]
+    #[error("{path} changed during the last pass: a program still writes to the directory")]
     StillWritten { path: String },
-    #[error("the folder has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]
+    #[error("the directory has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]
     TooLarge { limit: u64 },
     #[error("{path} cannot be copied: {reason}")]
     #[serde(skip)]
     Unsupported { path: String, reason: StaticStr },
-    #[error("another copy still writes to the target's folder")]
+    #[error("another copy still writes to the target's directory")]
     Busy,
     #[error("the connection between source and target broke: {0}")]
     Connection(String),
@@ -44,7 +44,7 @@ pub enum Error {
     Damaged(String),
     #[error("the copy has no such recovery point")]
     NoRecoveryPoint,
-    #[error("too many changes have arrived since the last whole copy")]
+    #[error("too many changes have arrived since the last complete sync")]
     Backlog,
     #[error("the copy was cancelled")]
     Cancelled,

@@ -139,7 +139,7 @@ pub fn thaw_recorded(run_dir: &Path) {
         None => Ok(()),
     });
     if let Err(error) = thawed {
-        tracing::error!(error = %chain(&error), note = %marker.display(), "cannot thaw the containers that a backup or a copy has frozen");
+        tracing::error!(error = %chain(&error), note = %marker.display(), "cannot thaw the containers that were frozen for a backup or a sync");
     }
 }
 

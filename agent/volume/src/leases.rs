@@ -163,7 +163,7 @@ async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) ->
         let epoch = assignment.terms.epoch;
         let is_expiring = state.expiring.get(&id) == Some(&epoch);
         if is_expiring {
-            tracing::warn!(volumes = ?assignment.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
+            tracing::warn!(volumes = ?assignment.terms.volumes, "the witnesses do not respond, so the lease for automatic fail-over is given up");
         }
         if is_expiring || !assignment.is_reported && armed.get(&id) == Some(&epoch) {
             let report = ReportLease {

@@ -81,7 +81,7 @@ async fn run_planner(manager: Arc<Manager>, clock: Clock) {
         if let Some(planned) = planned
             && let Err(error) = manager.propose_as_leader(Change::PlanReplication(planned)).await
         {
-            tracing::info!(error = %chain(&error), "cannot change the copies of volumes");
+            tracing::info!(error = %chain(&error), "cannot update volume replication");
         }
         sleep(pause).await;
     }
@@ -126,7 +126,7 @@ async fn reconcile<C, S>(
                 match sweep(current.assignments.clone(), dropped.clone()).await {
                     Ok(()) => dropped.clear(),
                     Err(error) => {
-                        tracing::warn!(error = error.text, "cannot remove an old copy of volumes");
+                        tracing::warn!(error = error.text, "cannot remove an old standby copy");
                         sweep_at = Instant::now() + SWEEP_INTERVAL / 120;
                     }
                 }
@@ -158,7 +158,7 @@ async fn run_replication(
         is_source,
         ?volumes,
         peer = peer.name,
-        "taking part in a copy of volumes"
+        "taking part in volume replication"
     );
     let status = watch::Sender::new(ReplicationStatus::default());
     let work = async {

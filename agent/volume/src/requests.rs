@@ -443,7 +443,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         let label = backup_labels::BACKUP;
         ensure!(
             !backup_labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
-            "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"
+            "service {name} is a cluster that replicates its own data, and an old copy could break it. The label {label}=on allows backups"
         );
         let stays = task.preassigned
             || local_volumes::is_tied(state, service, task)

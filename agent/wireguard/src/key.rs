@@ -47,7 +47,7 @@ mod tests {
 
     /// RFC 7748, section 6.1: Bob's keys.
     #[test]
-    fn the_public_key_follows() {
+    fn derives_public_key() {
         let private = "5dab087e624a8a4b79e17f8b83800ee66f3bb1292618b6fd1c2f8b27ff88e0eb";
         let key = PrivateKey::new(from_hex(private).expect("a key"));
         let public = "de9edb7d7b7dc1b4d35b61c2ece435373f8343c85b78674dadfc7e146f882b4f";

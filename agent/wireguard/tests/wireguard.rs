@@ -37,22 +37,22 @@ impl Endpoint {
     }
 
     fn with_peer(&self, peer: &Endpoint) -> Device {
-        let told = Peer {
+        let peer_config = Peer {
             endpoint: SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port)),
             address: peer.address,
         };
         Device {
             private_key: Some(self.key.clone()),
             port: self.port,
-            peers: BTreeMap::from([(peer.key.public(), told)]),
+            peers: BTreeMap::from([(peer.key.public(), peer_config)]),
         }
     }
 }
 
 #[test]
-fn two_devices_meet_where_the_kernel_has_them() {
+fn kernel_devices_complete_handshake() {
     unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace: run it as root");
-    let has = kernel::is_supported().expect("an answer");
+    let has = kernel::is_supported().expect("check support");
     assert_eq!(has, ip("link add other type wireguard"), "what ip(8) says");
     assert!(!ip("link show skep-wg-try"), "the trial is left behind");
     if !has {
@@ -65,19 +65,19 @@ fn two_devices_meet_where_the_kernel_has_them() {
         Endpoint::new("two", 7002, Ipv4Addr::new(240, 0, 0, 2)),
     ];
     for (end, peer) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
-        let wanted = end.with_peer(peer);
-        let change = wanted.diff_from(&Device::default()).expect("a change");
+        let desired = end.with_peer(peer);
+        let change = desired.diff_from(&Device::default()).expect("a change");
         let missing = kernel::set(end.name, &change).expect_err("there is no device");
         assert_eq!(missing.raw_os_error(), Some(libc::ENODEV));
         assert!(ip(&format!("link add {} type wireguard", end.name)));
         kernel::set(end.name, &change).expect("set");
-        assert_eq!(kernel::get(end.name).expect("get").device, wanted);
+        assert_eq!(kernel::get(end.name).expect("get").device, desired);
         assert!(ip(&format!("link set {} up", end.name)));
     }
-    let begin = Instant::now();
+    let start = Instant::now();
     let other = ends[1].key.public();
     while !kernel::get("one").expect("get").handshakes.contains_key(&other) {
-        assert!(begin.elapsed() < TIMEOUT, "no handshake");
+        assert!(start.elapsed() < TIMEOUT, "no handshake");
         std::thread::sleep(Duration::from_millis(50));
     }
     let alone = Change {

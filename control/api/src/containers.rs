@@ -212,7 +212,7 @@ async fn create_attached(
 }
 
 /// Completes the attachments of a newly created container. Connects it to the networks that an old Engine did
-/// not accept in the create request. Then tells the swarm which container owns the attachments.
+/// not accept in the create request. Then reports which container owns the attachments.
 async fn finish_attachments(
     api: &Api,
     id: &str,

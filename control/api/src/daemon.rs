@@ -211,7 +211,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn ui_link(&self, _duration: &str, _may_change: bool) -> Result<UiLink, ApiError> {
         Err(page_not_found())
     }
-    /// Tells the node that its host is shutting down.
+    /// Notifies the node that its host is shutting down.
     fn notify_host_shutdown(&self) {}
     /// Handles `POST /skep/backups`, which the volume backup commands send to a manager.
     async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {

@@ -44,7 +44,7 @@ async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(
     let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
     let loopback_names = ["localhost", "127.0.0.1", "::1"].map(String::from);
     let pem = dashboard_cert::certificate(loopback_names.into_iter().chain(names)).map_err(|error| {
-        let text = format!("make the certificate of the dashboard: {error}");
+        let text = format!("create the dashboard's certificate: {error}");
         api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
     let change = CreatePayload {

@@ -77,7 +77,7 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
     }
     if !taken.is_empty() {
         let text = format!(
-            "nothing was changed, because not every node can answer:\n{}",
+            "nothing was changed, because not every node can serve DNS:\n{}",
             taken.join("\n")
         );
         return Err(api_error(StatusCode::CONFLICT, text));
@@ -108,7 +108,7 @@ async fn query_all_nodes<'a>(
     let nodes = state.ready_nodes();
     let queries = nodes.map(|node| async move {
         let result = timeout(NODE_TIMEOUT, query_node(api, &node.id)).await;
-        let result = result.unwrap_or_else(|_| Err("it does not answer".to_string()));
+        let result = result.unwrap_or_else(|_| Err("it does not respond".to_string()));
         (&**node, result)
     });
     let mut results = join_all(queries).await;

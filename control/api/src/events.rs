@@ -179,7 +179,7 @@ async fn merge(
                     }
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(error = %chain(&error), "the Docker Engine's events broke off");
+                    tracing::debug!(error = %chain(&error), "the Docker Engine's event stream was interrupted");
                     return;
                 }
                 None => return,

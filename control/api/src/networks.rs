@@ -101,7 +101,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
             format!("network with name {} already exists", request.name),
         )
     };
-    // The swarm creates all overlays. It creates other networks only if the client asks for the scope
+    // The swarm creates all overlays. It creates other networks only if the client requests the scope
     // `swarm`.
     if request.driver != OVERLAY && request.scope != "swarm" {
         if known_networks(api.daemon.as_ref())

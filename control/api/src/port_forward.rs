@@ -47,7 +47,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
 async fn open_local(api: &Api, container_id: &str, port: u16, mut call: ApiRequest) -> ApiResult {
     let client = hyper::upgrade::on(&mut call.request);
     if !call.request.headers().contains_key(UPGRADE) {
-        return Err(bad_request("the client must ask for an upgrade to tcp"));
+        return Err(bad_request("the client must request an upgrade to tcp"));
     }
     let task = api.daemon.dial(container_id, port).await?;
     bridge(api, client, async move { Ok(task) });

@@ -270,7 +270,7 @@ pub async fn get_on_connection(
     let response = send_node_request(connection, node_id, Method::GET, path).await?;
     match response.status() {
         StatusCode::OK => Ok(response),
-        status => Err(bad_gateway(node_id, format!("it answered {status}"))),
+        status => Err(bad_gateway(node_id, format!("it returned {status}"))),
     }
 }
 
@@ -352,6 +352,6 @@ async fn read_error_message(response: Response<Incoming>) -> String {
         .unwrap_or_default();
     match body["message"].as_str() {
         Some(message) => message.to_string(),
-        None => format!("it answered {status}"),
+        None => format!("it returned {status}"),
     }
 }

@@ -228,7 +228,7 @@ pub fn error_response(error: &ApiError) -> Response<Body> {
     with_content_type(status, "application/json", full_body(bytes))
 }
 
-/// Reads a whole body; more than 16 MiB is refused.
+/// Reads a full body; more than 16 MiB is refused.
 pub async fn read_bytes(body: &mut Incoming) -> Result<Bytes, ApiError> {
     let collected = Limited::new(body, MAX_JSON_BODY_SIZE)
         .collect()

@@ -1,5 +1,5 @@
 //! Serves `/skep/stack` for `skep stack deploy`, which learns here what it must know before it changes
-//! anything: whether the swarm would accept the whole stack, and which nodes have existing volumes.
+//! anything: whether the swarm would accept the entire stack, and which nodes have existing volumes.
 
 use std::collections::BTreeSet;
 
@@ -178,7 +178,7 @@ fn apply(state: &mut ClusterState, change: Change) -> Result<(), ApiError> {
     rejection.map_or(Ok(()), |rejection| Err(ApiError::from(&rejection)))
 }
 
-/// Asks every node for its volumes.
+/// Queries every node for its volumes.
 pub async fn volumes(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let client = NodeClient { api, state: &state };

@@ -28,7 +28,7 @@ pub fn advertised_version(api: &Api) -> ApiVersion {
 async fn refresh(api: &Api) {
     match timeout(ENGINE_TIMEOUT, api.engine.version_range()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::debug!(error = %chain(&error), "asking the Engine for its version"),
+        Ok(Err(error)) => tracing::debug!(error = %chain(&error), "querying the Engine for its version"),
         Err(_) => tracing::debug!("the Engine has not reported its version yet"),
     }
 }

@@ -39,7 +39,7 @@ pub struct TestServer {
     pub swarm: Arc<SwarmStub>,
     pub engine: EngineStub,
     /// Connections from other managers.
-    pub visits: mpsc::Sender<InboundTunnel>,
+    pub tunnels: mpsc::Sender<InboundTunnel>,
     /// Stops the API.
     pub stop: CancellationToken,
     _stop: DropGuard,
@@ -62,12 +62,12 @@ pub async fn inactive() -> TestServer {
     let socket = dir.path().join("skep.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     let relay = UnixListener::bind(dir.path().join("relay.sock")).unwrap();
-    let served: Arc<DaemonStub> = Arc::clone(&daemon);
-    let (visits, from_managers) = mpsc::channel(1);
+    let served_daemon: Arc<DaemonStub> = Arc::clone(&daemon);
+    let (tunnels, from_managers) = mpsc::channel(1);
     tokio::spawn(super::serve(
         listener,
         relay,
-        served,
+        served_daemon,
         dir.path().join("engine.sock"),
         from_managers,
         stop.clone(),
@@ -78,7 +78,7 @@ pub async fn inactive() -> TestServer {
         daemon,
         swarm,
         engine,
-        visits,
+        tunnels,
         stop: stop.clone(),
         _stop: stop.drop_guard(),
     }
@@ -103,15 +103,15 @@ impl TestServer {
     /// Creates an overlay network and returns its id.
     pub async fn network(&self, name: &str) -> String {
         let body = json!({"Name": name, "Driver": "overlay", "Attachable": true});
-        let (status, answer) = self.call("POST", "/networks/create", Some(body)).await;
-        assert_eq!(status, 201, "{answer}");
-        answer["Id"].as_str().unwrap().to_string()
+        let (status, response) = self.call("POST", "/networks/create", Some(body)).await;
+        assert_eq!(status, 201, "{response}");
+        response["Id"].as_str().unwrap().to_string()
     }
 
     /// Creates a service and returns its id.
     pub async fn service(&self, spec: Value) -> String {
-        let (status, answer) = self.call("POST", "/services/create", Some(spec)).await;
-        assert_eq!(status, 201, "{answer}");
-        answer["ID"].as_str().unwrap().to_string()
+        let (status, response) = self.call("POST", "/services/create", Some(spec)).await;
+        assert_eq!(status, 201, "{response}");
+        response["ID"].as_str().unwrap().to_string()
     }
 }

@@ -32,7 +32,7 @@ mod tests {
 
     /// Checks the test vector in appendix A.3.1 of draft-irtf-cfrg-xchacha.
     #[test]
-    fn it_is_the_cipher_that_it_says() {
+    fn matches_test_vector() {
         let plain = b"Ladies and Gentlemen of the class of '99: If I could offer you only one tip for the future, sunscreen \
             would be it.";
         let associated = [

@@ -93,7 +93,7 @@ mod tests {
     const HOUR: Nanos = 3_600_000_000_000;
 
     #[test]
-    fn a_clock_that_is_set_wrong_changes_nothing_while_most_are_right() {
+    fn minority_clock_skew_is_ignored() {
         let own = Clock::default();
         let right = Clock::default();
         let swarm = SwarmClock::new(own.clone());
@@ -101,7 +101,7 @@ mod tests {
         swarm.update(vec![right.now(), right.now()]);
         for ahead in [-HOUR * 2000, -HOUR, HOUR, HOUR * 2000] {
             own.set_ahead(ahead);
-            assert!(is_right(&swarm), "before the others are asked again");
+            assert!(is_right(&swarm), "before the others are queried again");
             swarm.update(vec![right.now(), right.now()]);
             assert!(is_right(&swarm));
             swarm.update(vec![right.now()]);

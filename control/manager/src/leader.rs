@@ -2,7 +2,7 @@
 //! long a leader that has lost its quorum keeps its sessions with the nodes.
 //!
 //! Each loop reads the applied state and proposes commands. No loop calls another loop. The loops are tested
-//! in `leader/tests/`, and whole terms in `run/tests/terms.rs`.
+//! in `leader/tests/`, and full terms in `run/tests/terms.rs`.
 //!
 //! | loop | reads | writes |
 //! |---|---|---|

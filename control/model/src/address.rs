@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_come_back() {
+    fn address_round_trips() {
         for text in ["10.0.1.3/24", "fd00:1::3/64", "0.0.0.0/0"] {
             let address: Address = text.parse().unwrap();
             assert_eq!(address.to_string(), text);

@@ -75,7 +75,7 @@ mod tests {
         assert_round_trip::<net::Tunnel>(json!({"up": false, "keys": [], "peers": []}));
         assert_round_trip::<net::Tunnel>(json!({"up": true, "error": null, "keys": [], "peers": []}));
         assert_round_trip::<net::Drops>(json!({"drops": []}));
-        assert_round_trip::<status::EngineStatus>(json!({"error": "no answer"}));
+        assert_round_trip::<status::EngineStatus>(json!({"error": "no response"}));
         assert_round_trip::<status::SwarmStatus>(json!({"state": "locked", "node_id": "n1"}));
         assert_round_trip::<volumes::ReplicationInfo>(json!({"trouble": "no other node"}));
         assert_round_trip::<volumes::ReplicationInfo>(

@@ -295,7 +295,7 @@ impl NetworkAssignment {
             network_id: network.id.clone(),
             name: spec.name.clone(),
             vni: network.vni,
-            // The swarm allocates no subnets for a node-local network, so use those that the user asked for.
+            // The swarm allocates no subnets for a node-local network, so use those that the user requested.
             ipam: match is_node_local {
                 true => spec.subnets().to_vec(),
                 false => network.ipam.clone(),

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_set_keeps_the_peers_only_if_it_says_so() {
+    fn complete_set_keeps_peers_only_if_flagged() {
         let peer = Assignments::single(PeerAssignment::default());
         let before = DesiredState {
             assignments: Arc::new(Assignments::from_iter([peer.clone(), items(&[1])])),

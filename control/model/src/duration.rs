@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_of_go() {
+    fn parses_go_durations() {
         let good = [
             ("0", 0),
             ("30s", 30_000_000_000),

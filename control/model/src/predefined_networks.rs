@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_ids_and_names_are_found() {
+    fn ids_and_names_resolve_to_each_other() {
         for (id, name) in PREDEFINED {
             assert_eq!(id.len(), 25);
             assert_eq!(predefined(name).map(|n| n.id), Some(id.to_string()));

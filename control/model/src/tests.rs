@@ -16,14 +16,14 @@ fn stored(spec: &ServiceSpec) -> ServiceSpec {
 
 /// Clients read a spec, change a part and send it back. Nothing else may change in that round trip.
 #[test]
-fn what_is_shown_is_what_was_sent() {
+fn spec_round_trips_through_storage() {
     let spec: ServiceSpec = serde_json::from_value(service()).unwrap();
     assert_eq!(serde_json::to_value(&spec).unwrap(), service());
     assert_eq!(stored(&spec), spec);
 }
 
 #[test]
-fn what_is_hollow_stays_so() {
+fn empty_objects_are_preserved() {
     let hollow = json!({
         "Labels": {}, "Mode": {"Replicated": {"Replicas": 1}},
         "TaskTemplate": {

@@ -46,8 +46,8 @@ fn main() {
     }
     for row in rows {
         println!("{} nodes, {} tasks", row["nodes"], row["tasks"]);
-        let figures = row.as_object().into_iter().flatten();
-        for (name, value) in figures.filter(|(name, _)| !matches!(name.as_str(), "nodes" | "tasks")) {
+        let metrics = row.as_object().into_iter().flatten();
+        for (name, value) in metrics.filter(|(name, _)| !matches!(name.as_str(), "nodes" | "tasks")) {
             println!("    {name:<44} {value}");
         }
     }
@@ -66,13 +66,13 @@ fn measure(nodes: usize, tasks: u64) -> Value {
     for number in 0..tasks / TASKS_PER_SERVICE {
         swarm.service(&format!("s{number}"));
     }
-    let begin = Instant::now();
+    let start = Instant::now();
     swarm.settle();
     let planning = swarm.planning;
     let applying = swarm.applying;
     assert_eq!(swarm.running(), tasks, "not all were placed");
     let placed = tasks as f64 / planning.as_secs_f64();
-    let all = begin.elapsed();
+    let all = start.elapsed();
     let (first, first_memory) = swarm.first_round();
     let quiet = swarm.round();
     swarm.fail_one();
@@ -137,7 +137,7 @@ impl Swarm {
     }
 
     fn apply(&mut self, change: Change) {
-        let begin = Instant::now();
+        let start = Instant::now();
         let command = Command {
             now: self.now,
             change: Some(change),
@@ -145,7 +145,7 @@ impl Swarm {
         };
         let applied = self.state.apply(self.state.index + 1, &command);
         assert_eq!(applied.rejection, None);
-        self.applying += begin.elapsed();
+        self.applying += start.elapsed();
     }
 
     fn service(&mut self, name: &str) {
@@ -181,7 +181,7 @@ impl Swarm {
     }
 
     fn plan(&mut self) -> Plan {
-        let begin = Instant::now();
+        let start = Instant::now();
         self.failures.observe(&self.state, self.now);
         let ids = &mut self.ids;
         let mut new_id = || {
@@ -189,7 +189,7 @@ impl Swarm {
             format!("t{ids:09}")
         };
         let plan = plan(&self.state, self.now, &mut new_id, &self.failures, &self.rest);
-        self.planning += begin.elapsed();
+        self.planning += start.elapsed();
         plan
     }
 
@@ -227,8 +227,8 @@ impl Swarm {
     fn report(&mut self) -> bool {
         let mut reports: std::collections::BTreeMap<String, Vec<TaskReport>> = Default::default();
         for task in self.state.tasks.values() {
-            let wanted = task.desired_state;
-            let goal = match wanted {
+            let desired = task.desired_state;
+            let goal = match desired {
                 _ if task.status.state < TaskState::Assigned as i32 => continue,
                 _ if !self.state.may_run(&task.node_id) => continue,
                 w if w <= TaskState::Running as i32 => w,
@@ -255,9 +255,9 @@ impl Swarm {
 
     /// The time of one round, whose steps are thrown away.
     fn round(&mut self) -> Duration {
-        let begin = Instant::now();
+        let start = Instant::now();
         self.plan();
-        begin.elapsed()
+        start.elapsed()
     }
 
     /// Measures the time and memory of a round with an empty cache.

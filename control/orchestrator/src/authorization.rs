@@ -40,17 +40,17 @@ pub enum Denied {
     Removed,
     #[error("the node left the swarm: it can join again")]
     Left,
-    #[error("this manager has not heard of the node yet")]
+    #[error("this manager does not know the node yet")]
     NotYetKnown,
     #[error("the node is no manager of this swarm, or no longer one")]
     NotManager,
     #[error(
-        "the node's certificate ended on {} and it is {} by the clock here: correct the wrong clock",
+        "the node's certificate expired on {} and it is {} by the clock here: correct the wrong clock",
         date(*.not_after),
         date(*.now)
     )]
     Expired { not_after: i64, now: i64 },
-    #[error("the node's certificate ended on {}, and the node was given another since", date(*.0))]
+    #[error("the node's certificate expired on {}, and the node was given another since", date(*.0))]
     Replaced(i64),
 }
 

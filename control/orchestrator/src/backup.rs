@@ -37,7 +37,7 @@ pub enum BackupError {
     )]
     WrongKey,
     #[error(
-        "this version of Skep cannot read the format of the backup: install the version that made the backup"
+        "this version of Skep cannot read the format of the backup: install the version that created the backup"
     )]
     UnsupportedFormat,
     #[error(
@@ -47,7 +47,7 @@ pub enum BackupError {
     UnsupportedLevel { level: u32, newest: u32 },
     #[error("read the swarm's state in the backup")]
     State(#[from] SnapshotError),
-    #[error("the backup does not contain the manager that made it")]
+    #[error("the backup does not contain the manager that created it")]
     NoManager,
     #[error("the swarm's state is too large to be encrypted")]
     TooLarge,
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_key_shows_what_a_backup_contains() {
+    fn backup_opens_only_with_its_key() {
         assert!(!String::from_utf8_lossy(&file()).contains("root's key"));
         let typed = BackupKey::parse(&format!(" {}\r\n", key().text())).unwrap();
         let backup = Backup::open(&file(), &typed, 3).unwrap();
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_never_blamed_on_the_key() {
-        let whole = file();
-        for at in 0..whole.len() {
-            let mut flipped = whole.clone();
+    fn corruption_is_not_reported_as_wrong_key() {
+        let intact = file();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
             flipped[at] ^= 1;
-            for damaged in [&flipped[..], &whole[..at]] {
+            for damaged in [&flipped[..], &intact[..at]] {
                 match refusal(damaged, &key(), 3) {
                     BackupError::NotABackup if at < MAGIC.len() => {}
                     BackupError::Damaged => {}

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_clocks_are_believed() {
+    fn effective_time_follows_median_clock() {
         assert_eq!(median(vec![]), None);
         assert_eq!(median(vec![7]), Some(7));
         assert_eq!(median(vec![9, 7]), Some(9));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_is_wrong_is_named() {
+    fn skew_is_attributed_to_the_outlier() {
         assert_eq!(skew(&[9_000], 9_000), 0);
         let two = [0, 9_000];
         assert_eq!((skew(&two, 9_000), skew(&two, 0)), (9_000, -9_000));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_told_once() {
+    fn skew_update_has_hysteresis() {
         assert_eq!(skew_update(0, 59), None);
         assert_eq!(skew_update(0, -60), Some(-60));
         assert_eq!(skew_update(60, 50), None);
@@ -110,19 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn people_read_days_hours_and_minutes() {
+    fn formats_skew_as_days_hours_and_minutes() {
         assert_eq!(format_skew(0), None);
-        let told = |ahead_s| format_skew(ahead_s).unwrap();
-        assert_eq!(told(89), "1 min ahead of most others: set it");
-        assert_eq!(told(-10_800), "3 h 0 min behind most others: set it");
-        assert_eq!(told(90 * 86_400), "90 d 0 h ahead of most others: set it");
+        let formatted = |ahead_s| format_skew(ahead_s).unwrap();
+        assert_eq!(formatted(89), "1 min ahead of most others: set it");
+        assert_eq!(formatted(-10_800), "3 h 0 min behind most others: set it");
+        assert_eq!(formatted(90 * 86_400), "90 d 0 h ahead of most others: set it");
     }
 
     proptest! {
         /// If only a minority of the clocks is wrong, the median stays within the range of the correct
         /// clocks.
         #[test]
-        fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
+        fn median_ignores_minority_of_wrong_clocks(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
             prop_assume!(wrong.len() < right.len());
             let all: Vec<i64> = right.iter().chain(&wrong).copied().collect();
             let low = right.iter().min().unwrap();
@@ -138,7 +138,7 @@ mod tests {
 
         /// The same difference is reported only once.
         #[test]
-        fn telling_ends(recorded in -1_000_000i64..1_000_000, now in -1_000_000i64..1_000_000) {
+        fn skew_update_is_idempotent(recorded in -1_000_000i64..1_000_000, now in -1_000_000i64..1_000_000) {
             if let Some(next) = skew_update(recorded, now) {
                 prop_assert_eq!(skew_update(next, now), None);
             }

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn grammar_and_texts() {
+    fn parsing_and_error_messages() {
         assert_eq!(
             parse("zone=a").unwrap_err(),
             "constraint expected one operator from ==, !="

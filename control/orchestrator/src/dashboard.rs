@@ -41,7 +41,7 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
         return Ok(None);
     };
     let listen = parse_listen_address(text).map_err(|error| format!("label {LISTEN_LABEL}: {error}"))?;
-    let secret = certificate(state).ok_or("its certificate was removed: 'skep ui on' makes a new one")?;
+    let secret = certificate(state).ok_or("its certificate was removed: 'skep ui on' creates a new one")?;
     let pem = String::from_utf8(secret.spec.data.to_vec());
     Ok(Some(Settings {
         listen,
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_listens_where_it_is_told() {
+    fn parses_listen_address() {
         let read = |text| parse_listen_address(text).map(|address| address.to_string());
         assert_eq!(read("").unwrap(), "127.0.0.1:2378");
         assert_eq!(read("0.0.0.0").unwrap(), "0.0.0.0:2378");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn without_its_certificate_it_says_so() {
+    fn missing_certificate_is_an_error() {
         let mut cluster = Cluster::default();
         cluster
             .spec

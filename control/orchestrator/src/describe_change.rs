@@ -41,7 +41,7 @@ pub fn summarize<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) 
         .collect();
     let named = all.iter().take(limit).cloned().collect::<Vec<_>>().join(", ");
     match all.len() {
-        0 => "no change that anybody asked for".to_string(),
+        0 => "no requested change".to_string(),
         count if count > limit => format!("{named} and {} more", count - limit),
         _ => named,
     }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_people_are_named_and_counted() {
+    fn summary_names_and_counts_user_changes() {
         let network = |name: &str| {
             let mut create = CreateNetwork::default();
             create.spec.name = name.to_string();
@@ -76,6 +76,6 @@ mod tests {
             summarize(all[..3].iter(), 2),
             "create network a, create network b"
         );
-        assert_eq!(summarize([own].iter(), 2), "no change that anybody asked for");
+        assert_eq!(summarize([own].iter(), 2), "no requested change");
     }
 }

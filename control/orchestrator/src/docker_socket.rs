@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_gets_the_socket_that_its_label_asks_for() {
+    fn label_selects_the_mounted_socket() {
         let sockets = |skep: &str, engine: &str| Sockets {
             skep: skep.into(),
             engine: engine.into(),

@@ -157,7 +157,7 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
     match task.status.state() {
         TaskState::New => explanation(
             format!("{title} has no address: one of its networks is full"),
-            "docker network inspect shows which; make one with a larger --subnet, or remove tasks from it",
+            "docker network inspect shows which; create one with a larger --subnet, or remove tasks from it",
         ),
         TaskState::Pending => explain_pending(state, task, &title, now),
         _ if is_node_lost => explanation(
@@ -172,7 +172,7 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
         _ if task.desired_state == TaskState::Ready as i32 => explain_waiting(task, &title, now),
         _ => explanation(
             format!("{title} is starting on {host}: {}", task.status.message),
-            format!("if that takes long, look at {host}: skep doctor"),
+            format!("if that takes long, check {host}: skep doctor"),
         ),
     }
 }

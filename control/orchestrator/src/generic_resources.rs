@@ -130,38 +130,38 @@ mod tests {
     }
 
     #[test]
-    fn amounts_and_names_are_given_and_taken() {
-        let mut stock = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
-        let asked = [amount("SSD", 2), amount("GPU", 1)];
-        assert!(stock.has_enough(&asked));
-        let given = stock.choose(&asked);
-        assert_eq!(given, [amount("SSD", 2), named("GPU", "a")]);
-        assert!(stock.has(&given));
-        stock.take(&given);
-        assert!(!stock.has(&given));
-        assert!(!stock.has_enough(&[amount("SSD", 2)]));
-        assert!(!stock.has_enough(&[amount("GPU", 2)]));
-        assert_eq!(stock.choose(&[amount("GPU", 1)]), [named("GPU", "b")]);
-        assert!(!stock.has_enough(&[amount("FPGA", 1)]));
+    fn allocates_discrete_and_named_resources() {
+        let mut pool = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
+        let requested = [amount("SSD", 2), amount("GPU", 1)];
+        assert!(pool.has_enough(&requested));
+        let chosen = pool.choose(&requested);
+        assert_eq!(chosen, [amount("SSD", 2), named("GPU", "a")]);
+        assert!(pool.has(&chosen));
+        pool.take(&chosen);
+        assert!(!pool.has(&chosen));
+        assert!(!pool.has_enough(&[amount("SSD", 2)]));
+        assert!(!pool.has_enough(&[amount("GPU", 2)]));
+        assert_eq!(pool.choose(&[amount("GPU", 1)]), [named("GPU", "b")]);
+        assert!(!pool.has_enough(&[amount("FPGA", 1)]));
     }
 
     #[test]
-    fn a_task_may_ask_for_one_by_its_name() {
-        let stock = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
-        assert!(stock.has_enough(&[named("GPU", "b")]));
-        assert!(!stock.has_enough(&[named("GPU", "c")]));
-        assert!(!stock.has_enough(&[named("SSD", "3")]));
-        let asked = [amount("GPU", 1), named("GPU", "a")];
-        assert!(stock.has_enough(&asked));
-        assert_eq!(stock.choose(&asked), [named("GPU", "a"), named("GPU", "b")]);
-        assert!(!stock.has_enough(&[amount("GPU", 2), named("GPU", "a")]));
+    fn task_can_request_resource_by_name() {
+        let pool = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
+        assert!(pool.has_enough(&[named("GPU", "b")]));
+        assert!(!pool.has_enough(&[named("GPU", "c")]));
+        assert!(!pool.has_enough(&[named("SSD", "3")]));
+        let requested = [amount("GPU", 1), named("GPU", "a")];
+        assert!(pool.has_enough(&requested));
+        assert_eq!(pool.choose(&requested), [named("GPU", "a"), named("GPU", "b")]);
+        assert!(!pool.has_enough(&[amount("GPU", 2), named("GPU", "a")]));
     }
 
     #[test]
-    fn a_resource_that_changed_its_form_is_no_longer_had() {
-        let mut stock = ResourcePool::new(&[amount("GPU", 4)]);
-        assert!(!stock.has(&[named("GPU", "a")]));
-        stock.take(&[named("GPU", "a")]);
-        assert!(stock.has(&[amount("GPU", 4)]));
+    fn resource_that_changed_kind_no_longer_matches() {
+        let mut pool = ResourcePool::new(&[amount("GPU", 4)]);
+        assert!(!pool.has(&[named("GPU", "a")]));
+        pool.take(&[named("GPU", "a")]);
+        assert!(pool.has(&[amount("GPU", 4)]));
     }
 }

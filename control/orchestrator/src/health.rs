@@ -321,7 +321,7 @@ fn node_is_down(node: &Node) -> Option<HealthIssue> {
 /// Reports a problem that the node itself has found.
 fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
     let name = node_name(node);
-    let text = format!("node {name} says: {}", node.message);
+    let text = format!("node {name} reports: {}", node.message);
     let finding = Finding::warning("node", text, format!("run skep doctor on {name}"));
     (!node.message.is_empty() && !is_down(node)).then(|| HealthIssue::new(&node.id, finding))
 }
@@ -421,7 +421,7 @@ fn backup_is_missing(
 }
 
 fn password_is_unconfirmed(state: &ClusterState) -> Option<HealthIssue> {
-    let text = "nobody has confirmed that the password of the backups is kept outside of the swarm. Without it, the backups are lost with the swarm";
+    let text = "it is not confirmed that the backup password is stored outside the swarm. Without it, the backups are lost with the swarm";
     let remedy = "skep volume password; if you no longer have it: skep volume password --new";
     let is_unconfirmed = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
     is_unconfirmed.then(|| HealthIssue::new("swarm", Finding::warning("volume-password", text, remedy)))
@@ -446,8 +446,8 @@ fn managers_are_unreachable(state: &ClusterState, observations: &Observations) -
     let names = unreachable.map(node_name).collect::<Vec<_>>().join(", ");
     let good = count.good;
     let all = count.all;
-    let text = format!("{good} of {all} managers answer, and changes need {needed}. Silent: {names}");
-    let remedy = "start them again, or make others managers: docker node promote";
+    let text = format!("{good} of {all} managers are reachable, and changes need {needed}. Silent: {names}");
+    let remedy = "start them again, or promote other nodes: docker node promote";
     (good < all).then(|| HealthIssue {
         is_minor: good > needed,
         ..HealthIssue::new("", Finding::warning("managers", text, remedy))

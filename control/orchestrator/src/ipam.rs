@@ -156,7 +156,7 @@ pub fn is_narrow_route(network: &IpNet) -> bool {
 /// The warning and remedy for a host whose own network overlaps the subnet of a swarm network.
 pub fn overlap_warning(local_network: &IpNet, subnet: &IpNet, name: &str) -> String {
     format!(
-        "its own network {local_network} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: make {name} anew with another --subnet"
+        "its own network {local_network} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: recreate {name} with another --subnet"
     )
 }
 
@@ -305,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ingress_network_leaves_local_networks_alone() {
+    fn ingress_subnet_avoids_local_networks() {
         let chosen = |networks: &[&str], address: &str| {
             let description = NodeDescription {
                 local_networks: networks.iter().map(ToString::to_string).collect(),

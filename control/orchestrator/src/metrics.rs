@@ -43,7 +43,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     if !ip.is_unspecified() && !ip.is_loopback() {
         return Err(format!(
             "all nodes listen on this address, and {ip} belongs to one: use 0.0.0.0 (all addresses), [::] (IPv6, too) or 127.0.0.1. \
-             --allow says who may read"
+             --allow restricts access"
         ));
     }
     match address.port() {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_let_in_by_mistake() {
+    fn allow_list_fails_closed() {
         assert_eq!(settings(&labels(&[])), None);
         let item = settings(&labels(&[(LISTEN_LABEL, "0.0.0.0:7946")])).unwrap();
         let lets_in = |item: &MetricsAssignment, ip: &str| {

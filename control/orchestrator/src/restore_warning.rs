@@ -31,7 +31,7 @@ pub fn restore_warning(restored: &RestoreInfo) -> String {
         (days, hours, _) => format!("{days} d {hours} h"),
     };
     format!(
-        "this swarm was made anew from the data of one manager (--force-new-cluster or skep restore). Its newest change was {age} \
+        "this swarm was recreated from the data of one manager (--force-new-cluster or skep restore). Its newest change was {age} \
          old then: later ones are lost"
     )
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_age_of_what_was_restored_is_told_in_two_units() {
+    fn formats_restore_age_in_two_units() {
         let text = |minutes: i64| {
             restore_warning(&RestoreInfo {
                 at: minutes * MINUTE,

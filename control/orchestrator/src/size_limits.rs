@@ -69,14 +69,14 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     let tasks = run.max(crate::state::replicas_of(spec));
     if tasks > MAX_TASKS {
         return Err(invalid(format!(
-            "the service asks for {tasks} tasks at a time, and the limit is {MAX_TASKS}"
+            "the service requests {tasks} tasks at a time, and the limit is {MAX_TASKS}"
         )));
     }
     let spec_size = spec.encoded_len() as u64;
     if tasks * spec_size > MAX_TASKS_BYTES {
         let max_tasks = MAX_TASKS_BYTES / spec_size;
         return Err(invalid(format!(
-            "the service asks for {tasks} tasks at a time, and a spec of {spec_size} bytes allows {max_tasks}"
+            "the service requests {tasks} tasks at a time, and a spec of {spec_size} bytes allows {max_tasks}"
         )));
     }
     Ok(())

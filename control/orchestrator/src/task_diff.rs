@@ -106,15 +106,15 @@ mod tests {
     }
 
     #[test]
-    fn defaults_that_are_written_out_replace_nothing() {
-        let mut asked = TaskSpec::default();
+    fn explicit_defaults_do_not_replace_tasks() {
+        let mut requested = TaskSpec::default();
         let task = Task {
-            spec: asked.clone().into(),
+            spec: requested.clone().into(),
             ..Task::default()
         };
-        service_defaults::insert_into_task(&mut asked);
-        assert!(same_template(&asked, &task, None));
-        asked.container.stop_grace_period = Some(1);
-        assert!(!same_template(&asked, &task, None));
+        service_defaults::insert_into_task(&mut requested);
+        assert!(same_template(&requested, &task, None));
+        requested.container.stop_grace_period = Some(1);
+        assert!(!same_template(&requested, &task, None));
     }
 }

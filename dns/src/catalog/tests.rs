@@ -75,7 +75,7 @@ fn data(records: &[Record]) -> Vec<String> {
 }
 
 #[test]
-fn addresses_by_family_in_any_case() {
+fn resolves_addresses_by_family_ignoring_case() {
     let reply = resolve("wEb.Swarm.example.LAN.", RecordType::A);
     assert_eq!(data(&reply.answers), ["192.0.2.1", "192.0.2.2"]);
     assert_eq!(reply.answers[0].name.to_ascii(), "wEb.Swarm.example.LAN.");
@@ -101,14 +101,14 @@ fn many_additionals_do_not_truncate_the_response() {
 }
 
 #[test]
-fn ports_come_with_their_addresses() {
+fn srv_response_includes_addresses() {
     let reply = resolve("_http._tcp.web.swarm.example.lan.", RecordType::SRV);
     assert_eq!(data(&reply.answers), ["0 0 8080 web.swarm.example.lan."]);
     assert_eq!(reply.additionals.len(), 3);
 }
 
 #[test]
-fn what_is_not_there_may_be_kept_for_a_moment() {
+fn negative_response_includes_soa() {
     let code = |name, kind| {
         let reply = resolve(name, kind);
         let is_soa = |record: &Record| record.record_type() == RecordType::SOA && record.ttl == TTL_S;
@@ -136,7 +136,7 @@ fn what_is_not_there_may_be_kept_for_a_moment() {
 }
 
 #[test]
-fn a_zone_says_who_answers_for_it() {
+fn zone_has_ns_and_soa_records() {
     let reply = resolve("swarm.example.lan.", RecordType::NS);
     assert_eq!(data(&reply.answers), ["skep-dns.swarm.example.lan."]);
     assert_eq!(data(&reply.additionals), ["192.0.2.1"]);
@@ -150,7 +150,7 @@ fn a_zone_says_who_answers_for_it() {
 }
 
 #[test]
-fn datagrams_stay_small_whatever_size_the_client_offers() {
+fn udp_response_size_is_capped() {
     let catalog = build(zones());
     let mut query = query("many.swarm.example.lan.", RecordType::A);
     let mut edns = Edns::new();

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_queried_name_opens_addresses() {
+    fn only_addresses_of_queried_name_are_allowed() {
         let name = |text: &str| Name::from_ascii(text).unwrap();
         let a = |owner, address: [u8; 4]| Record::from_rdata(name(owner), 60, RData::A(A(address.into())));
         let mut response = Message::response(1, OpCode::Query);

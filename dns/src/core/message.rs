@@ -102,7 +102,7 @@ pub fn is_format_error(reply: &[u8]) -> bool {
     reply.len() == HEADER_LEN && reply[3] == ResponseCode::FormErr.low()
 }
 
-/// Answers the query in `bytes` from the table, or says that it must be forwarded. `seed` determines the
+/// Answers the query in `bytes` from the table, or decides to forward it. `seed` determines the
 /// order of the addresses.
 pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, seed: u64) -> Action {
     let request = match parse_query(bytes, transport, true) {

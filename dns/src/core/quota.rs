@@ -93,8 +93,8 @@ impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
 
     fn tokens_at(bucket: &Bucket, now: Duration) -> u64 {
         let micros = u64::try_from(now.saturating_sub(bucket.updated_at).as_micros()).unwrap_or(u64::MAX);
-        let gained = micros.saturating_mul(PER_SECOND);
-        bucket.tokens.saturating_add(gained).min(Self::CAPACITY)
+        let refill = micros.saturating_mul(PER_SECOND);
+        bucket.tokens.saturating_add(refill).min(Self::CAPACITY)
     }
 
     /// Evicts the clients whose buckets are full again. If that frees too few entries, the source addresses
@@ -136,16 +136,17 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_gets_few_answers_and_others_get_all() {
+    fn limits_flooding_client_only() {
         let mut quota = Quota::default();
-        let mut asked = |client, times, now| count((0..times).map(|_| quota.check_udp(source(client), now)));
-        assert_eq!(asked(1, 3000, START), (BURST_S * CLIENT_RATE, 1000));
-        assert_eq!(asked(2, 100, START), (100, 0));
-        assert_eq!(asked(1, 3000, Duration::from_secs(1)).0, CLIENT_RATE);
+        let mut send_queries =
+            |client, times, now| count((0..times).map(|_| quota.check_udp(source(client), now)));
+        assert_eq!(send_queries(1, 3000, START), (BURST_S * CLIENT_RATE, 1000));
+        assert_eq!(send_queries(2, 100, START), (100, 0));
+        assert_eq!(send_queries(1, 3000, Duration::from_secs(1)).0, CLIENT_RATE);
     }
 
     #[test]
-    fn datagrams_in_a_client_s_name_leave_its_connections_alone() {
+    fn spoofed_udp_does_not_consume_tcp_quota() {
         let mut quota = Quota::default();
         assert_eq!(
             count((0..3000).map(|_| quota.check_udp(source(1), START))).1,
@@ -157,16 +158,16 @@ mod tests {
     }
 
     #[test]
-    fn a_network_cannot_be_flooded_through_its_many_addresses() {
+    fn addresses_of_one_network_share_a_quota() {
         let mut quota = Quota::default();
         let subnet = |n| IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, 0, n, 0, 0, 0, 1)).into();
-        let answered = count((0..30_000).map(|n| quota.check_udp(subnet(n), START)));
-        assert_eq!(answered, (BURST_S * NETWORK_RATE, 20_000));
+        let allowed = count((0..30_000).map(|n| quota.check_udp(subnet(n), START)));
+        assert_eq!(allowed, (BURST_S * NETWORK_RATE, 20_000));
         assert_eq!(quota.check_udp(source(1), START), Verdict::Respond);
     }
 
     #[test]
-    fn forged_senders_take_no_more_memory() {
+    fn spoofed_sources_use_bounded_memory() {
         let mut quota = Quota::default();
         for n in 0..3 * MAX_CLIENTS as u32 {
             quota.check_udp(source(n << 8), START);

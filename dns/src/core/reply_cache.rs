@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_question_has_the_same_reply_under_its_own_id() {
+    fn cached_reply_uses_id_of_query() {
         let table = Arc::new(Table::default());
         let mut replies = ReplyCache::default();
         replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(0x84, 1));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn another_table_knows_none_of_them() {
+    fn new_table_invalidates_cache() {
         let table = Arc::new(Table::default());
         let other = Arc::new(Table::default());
         let mut replies = ReplyCache::default();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_change_and_what_is_too_much_is_not_kept() {
+    fn skips_uncacheable_replies_and_bounds_size() {
         let table = Arc::new(Table::default());
         let mut replies = ReplyCache::default();
         for (flags, answers) in [(0x80, 1), (0x84, 2)] {

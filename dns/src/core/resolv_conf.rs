@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_servers_in_order_and_nothing_else() {
+    fn parses_first_three_nameservers() {
         let text = "# nameserver 9.9.9.9\nsearch lan\nnameserver 192.0.2.1 # main\n nameserver\t::1\n\
                     nameserver fe80::1%eth0\nnameserver\nnameservers 1.1.1.1\nnameserver 0.0.0.0\n\
                     nameserver 192.0.2.4\n";

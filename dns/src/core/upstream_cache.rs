@@ -146,11 +146,11 @@ mod tests {
     }
 
     #[test]
-    fn ages_and_expires() {
+    fn entries_age_and_expire() {
         let mut cache = Cache::new(8);
         cache.put(&query("a.example."), &reply("a.example.", 10), s(100));
-        let kept = cache.get(&query("A.Example."), s(104)).unwrap();
-        assert_eq!(kept.answers[0].ttl, 6);
+        let cached = cache.get(&query("A.Example."), s(104)).unwrap();
+        assert_eq!(cached.answers[0].ttl, 6);
         assert!(cache.get(&query("a.example."), s(110)).is_none());
         assert!(cache.get(&query("b.example."), s(101)).is_none());
     }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_not_kept_and_absence_needs_an_soa() {
+    fn caches_no_failures_and_negative_answers_only_with_soa() {
         let mut cache = Cache::new(8);
         let failure = Message::error_msg(1, OpCode::Query, ResponseCode::ServFail);
         cache.put(&query("a."), &failure, s(0));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn never_above_capacity_and_usable_again_after_a_flood() {
+    fn cache_is_bounded_and_recovers_after_flood() {
         let mut cache = Cache::new(4);
         for number in 0..100 {
             cache.put(&query(&format!("n{number}.")), &reply("x.", 5), s(0));

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stalls_or_sends_too_much_is_given_up() {
+    async fn rejects_stalled_client_and_oversized_query() {
         let (mut ours, mut theirs) = tokio::io::duplex(16);
         theirs.write_all(&[0, 12, 1]).await.unwrap();
         assert_eq!(

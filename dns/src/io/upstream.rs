@@ -55,9 +55,9 @@ pub enum UpstreamError {
         transport: &'static str,
         source: io::Error,
     },
-    #[error("upstream {server} sent an answer over TCP that does not fit the question")]
+    #[error("upstream {server} sent a response over TCP that does not match the query")]
     Mismatch { server: SocketAddr },
-    #[error("upstream {server} did not answer in time")]
+    #[error("upstream {server} did not respond in time")]
     Timeout { server: SocketAddr },
 }
 

@@ -12,7 +12,7 @@
 //! (`flow_route.rs`).
 //!
 //! A client may connect from one source port to several nodes at once, and all these connections may reach
-//! one task. The later flow then gets a substitute client port ([`crate::hash::snat_port`]). Look-ups for
+//! one task. The later flow then gets a substitute client port ([`crate::hash::snat_port`]). Lookups for
 //! packets from the client try that port as well.
 
 use crate::Address;

@@ -1,6 +1,6 @@
 //! Hashes that all nodes must compute identically. They choose a client's row in a published port's table,
 //! and rank the tasks in that row. Another hash chooses a substitute client port when a task could not
-//! otherwise tell two connections apart.
+//! otherwise distinguish two connections.
 
 use crate::Address;
 
@@ -54,7 +54,7 @@ pub const SNAT_PORTS: u32 = 2;
 
 /// Returns a substitute source port for a flow that would collide with another flow at the same task. The
 /// port is below the ephemeral range (from 32768 on Linux, from 49152 in RFC 6335), so it is rarely taken. A
-/// privileged port maps to a privileged port. Do not change this function: look-ups of existing flows depend
+/// privileged port maps to a privileged port. Do not change this function: lookups of existing flows depend
 /// on it.
 #[inline(always)]
 pub const fn snat_port(client_port_be: u16, dialed_be: u32, dialed_port_be: u16, number: u32) -> u16 {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn snat_ports_never_change_and_keep_their_kind() {
+    fn snat_ports_are_stable_and_keep_privilege_class() {
         let dialed = u32::from_ne_bytes([192, 0, 2, 1]);
         let placeholder =
             |port: u16, number| u16::from_be(snat_port(port.to_be(), dialed, 8080_u16.to_be(), number));
@@ -117,7 +117,7 @@ mod tests {
     const GOLDEN_WEIGHT: u64 = 0x250a_4a6c_e158_d587;
 
     #[test]
-    fn scale_stays_inside() {
+    fn scale_stays_in_range() {
         for hash in [0, 1, u64::MAX, u64::MAX / 2] {
             assert!(scale(hash, 7) < 7);
         }

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_look_as_they_always_did() {
+    fn reply_format_is_stable() {
         let (destination, source) = MeshHeader::reply(1).macs();
         assert_eq!(destination, [2, 0x53, 0x4b, 2, 0, 0]);
         assert_eq!(source, [2, 0x53, 0, 0, 0, 1]);

@@ -72,7 +72,7 @@ pub struct Config {
 
 /// The value of `INTERFACES`, which describes a container's interface. The key is the ifindex, with
 /// [`KEY_V6`] for IPv6. The entry duplicates data from `SOURCES` and `NETWORKS`, so that most packets need
-/// only one look-up.
+/// only one lookup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct InterfaceValue {
@@ -211,7 +211,7 @@ pub const OWN_MULTIHOMED: u32 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct OwnAddressValue {
-    /// The egress interface for packets with this source address. 0 means that a route look-up decides.
+    /// The egress interface for packets with this source address. 0 means that a route lookup decides.
     pub ifindex: u32,
     pub flags: u32,
     /// The interface's MAC address, for ARP replies.

@@ -328,7 +328,7 @@ impl fmt::Display for SocketProblem {
         match self {
             SocketProblem::NoLocalAccess(reason) => write!(
                 f,
-                "published ports do not answer this node's own processes, neither on the loopback nor on its addresses: {reason}"
+                "published ports are unreachable from this node's own processes, both on the loopback and on its addresses: {reason}"
             ),
             SocketProblem::NoBindGuard(reason) => write!(
                 f,

@@ -3,7 +3,7 @@
 //!
 //! An attacker sends each SYN only once, with a spoofed source address. A real client that gets no response
 //! retransmits its SYN after a second (RFC 6298, 2.1). That second SYN is admitted. The check costs one table
-//! look-up, whereas a task's response costs the node twenty times as much. After a client has completed a
+//! lookup, whereas a task's response costs the node twenty times as much. After a client has completed a
 //! handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
 //!
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_clients_that_finish_are_no_flood() {
+    fn completed_handshakes_are_not_a_flood() {
         let mut handshakes = Handshakes::default();
         for number in 0..1_000_000_u32 {
             assert!(!handshakes.begin(100 + number / 200_000, 10));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_over_a_second_after_its_last() {
+    fn flood_state_clears_after_one_second() {
         let mut handshakes = Handshakes::default();
         let flooded = (0..20).filter(|_| handshakes.begin(100, 10)).count();
         assert_eq!(flooded, 10);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_has_its_share_in_each_second() {
+    fn sender_quota_is_per_second() {
         let mut opened = UdpQuota::default();
         for now_s in [100, 101] {
             assert_eq!((0..1000).filter(|_| opened.take(now_s)).count(), 64);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_known_for_ten_minutes() {
+    fn client_stays_verified_for_ten_minutes() {
         let known = VerifiedClient::new(7, 100_000);
         assert!(known.is(7, 100_000) && known.is(7, 100_590));
         assert!(!known.is(8, 100_000) && !known.is(7, 100_630) && !known.is(7, 99_000));
@@ -176,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_last_sixteen_are_known(marks in proptest::collection::vec(1_u16..40, 0..200)) {
+        fn remembers_last_sixteen_syns(marks in proptest::collection::vec(1_u16..40, 0..200)) {
             let mut recent = RecentSyns::default();
             let mut last = VecDeque::new();
             for fingerprint in marks {

@@ -60,7 +60,7 @@ pub const FORM_OVERLAPPING: u8 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Headers<A = u32> {
-    /// The tuple for the flow look-up. See [`FORM_ERROR`].
+    /// The tuple for the flow lookup. See [`FORM_ERROR`].
     pub tuple: Tuple<A>,
     /// The source and destination in the packet's IP header. For an ICMP error, they can differ from `tuple`.
     pub source_be: A,
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_answer_to_a_first_packet_refuses() {
+    fn only_reply_to_first_packet_is_a_refusal() {
         let reset = |tcp_flags, sequence| Headers::<u32> {
             protocol: TCP,
             tcp_flags,

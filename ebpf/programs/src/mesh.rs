@@ -89,7 +89,7 @@ pub fn visit<N: Node>(node: &mut N) {
     };
 }
 
-/// Continues the look-up after this node's task in the row turned out not to have the flow.
+/// Continues the lookup after this node's task in the row turned out not to have the flow.
 #[inline(always)]
 fn find_displaced<N: Node>(node: &mut N) -> Action {
     if let Some(route) = node.route() {

@@ -69,7 +69,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_advertisement_is_valid_and_says_what_it_was_told(target: [u32; 4], requester: [u32; 4], mac: [u8; 6]) {
+        fn advertisement_is_valid_and_has_given_addresses(target: [u32; 4], requester: [u32; 4], mac: [u8; 6]) {
             let target = Address { words_be: target };
             let requester = Address { words_be: requester };
             let mut packet = MemoryPacket(std::vec![0; ADVERTISEMENT_LEN]);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_through_a_router_names_nobody() {
+    fn routed_solicitation_has_no_target() {
         let mut packet = MemoryPacket(std::vec![0; ADVERTISEMENT_LEN]);
         let address = Address { words_be: [1; 4] };
         advertise(&mut packet, &address, &address, [2; 6]).unwrap();

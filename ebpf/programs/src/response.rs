@@ -154,18 +154,18 @@ mod tests {
             destination_port_be: 4,
         };
         let syn = [0, 0, 0, 9, 0, 0, 0, 0, 0x50, TCP_SYN, 0, 0];
-        let answer = reset(&refused, &syn, 0).tcp;
+        let response = reset(&refused, &syn, 0).tcp;
         assert_eq!(
-            (&answer[8..12], answer[13]),
+            (&response[8..12], response[13]),
             (&[0, 0, 0, 10][..], TCP_RST | TCP_ACK)
         );
         let ack = [0, 0, 0, 9, 0, 0, 0, 77, 0x50, TCP_ACK, 0, 0];
-        let answer = reset(&refused, &ack, 100).tcp;
-        assert_eq!((&answer[4..8], answer[13]), (&[0, 0, 0, 77][..], TCP_RST));
+        let response = reset(&refused, &ack, 100).tcp;
+        assert_eq!((&response[4..8], response[13]), (&[0, 0, 0, 77][..], TCP_RST));
     }
 
     #[test]
-    fn arp_is_answered_to_the_asker() {
+    fn arp_reply_is_addressed_to_requester() {
         let request = Arp {
             request: true,
             sender_mac: [2; 6],

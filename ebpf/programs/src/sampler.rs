@@ -1,5 +1,5 @@
 //! Decides which packets the programs report while `skep flows` runs. At low rates, all packets are reported.
-//! At higher rates, only a sample is reported, and each reported packet stands for many. Rare packets, such
+//! At higher rates, only a sample is reported, and each reported packet represents many. Rare packets, such
 //! as drops and the first packets of connections, have a separate budget.
 
 /// The number of packets at the start of each sampling window that are all reported.
@@ -29,7 +29,7 @@ struct Count {
 impl Sampler {
     /// Returns how many packets this one represents, or 0 if it is not to be reported. User space advances
     /// `window` each time it reads the samples. The programs therefore need no clock, and the buffer always
-    /// has room for the next burst.
+    /// has space for the next burst.
     #[inline(always)]
     pub fn weight(&mut self, window: u32, is_rare: bool) -> u32 {
         let count = if is_rare { &mut self.rare } else { &mut self.common };
@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_packets_are_all_told_of() {
+    fn low_rate_samples_every_packet() {
         let mut sampler = Sampler::default();
         let mut weights = (0..1000).map(|at| sampler.weight(at / 50, false));
         assert!(weights.all(|weight| weight == 1));
     }
 
     #[test]
-    fn of_many_packets_some_stand_for_all() {
+    fn high_rate_samples_represent_all_packets() {
         let mut sampler = Sampler::default();
         let mut reported = 0;
         let mut sum = 0;

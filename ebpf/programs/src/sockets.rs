@@ -8,7 +8,7 @@ use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressV
 /// clients use, because local resolvers listen on loopback and on bridges.
 pub const DNS_PORT_BE: u16 = 53_u16.to_be();
 
-/// Lazy look-ups of the node's state.
+/// Lazy lookups of the node's state.
 pub trait Node {
     /// Looks up a node address or a floating IP. Loopback addresses have no entry.
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue>;

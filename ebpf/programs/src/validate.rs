@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_honest_goes_on() {
+    fn only_valid_packets_pass() {
         let packet = |source: [u8; 4], destination: [u8; 4]| Headers {
             source_be: u32::from_ne_bytes(source),
             destination_be: u32::from_ne_bytes(destination),

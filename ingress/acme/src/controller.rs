@@ -54,7 +54,7 @@ const SERVER_BACKOFF: Duration = Duration::from_secs(60);
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
 /// The time between two batches of renewal info queries. A new leader must query every certificate.
 const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Seconds to wait before asking the ACME server for renewal info again, if it provided none.
+/// Seconds to wait before querying the ACME server for renewal info again, if it provided none.
 const RENEWAL_INFO_RETRY_DELAY: i64 = 6 * 3600;
 
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ enum StepError {
     /// A request to the manager failed. The next pass makes a new plan.
     #[error(transparent)]
     Control(#[from] ControlError),
-    #[error("make a key, or a request with it")]
+    #[error("create a key or a signing request")]
     Key(#[from] rcgen::Error),
     #[error("the ACME server gave a certificate that cannot be used: {0}")]
     InvalidCertificate(#[from] CertificateError),
@@ -144,7 +144,7 @@ impl Controller {
         let desired = self.table.as_ref().map(|table| desired_certificates(table, dns));
         let mut desired = desired.unwrap_or_default();
         let port_error = gateway(&state).and_then(port_error).filter(|_| is_ordering);
-        desired.retain(|desired| desired.obstacle(dns, port_error.as_deref()).is_none());
+        desired.retain(|desired| desired.blocker(dns, port_error.as_deref()).is_none());
         let context = PassContext {
             inventory,
             applied_index: gateway_applied_index(&state, &self.manager.applied_indexes()),
@@ -213,7 +213,7 @@ impl Controller {
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => {
+            Step::Create { names } => {
                 self.create_order(context, &names, Progress::new(&server.url))
                     .await
             }

@@ -57,7 +57,7 @@ fn samples() -> Vec<Vec<u8>> {
         previous: Some(1),
         reason: Reason::HandedOver(1),
     };
-    let answer = |verdict| {
+    let response = |verdict| {
         let term = 1;
         let holder = Some(1);
         Part::ClaimResponse(ClaimResponse {
@@ -85,8 +85,8 @@ fn samples() -> Vec<Vec<u8>> {
             renews: true,
             tenure: Some(tenure),
         }),
-        answer(Verdict::Granted),
-        answer(Verdict::Denied {
+        response(Verdict::Granted),
+        response(Verdict::Denied {
             to: Some(2),
             left: STEP,
         }),

@@ -47,12 +47,12 @@ fn refused_datagrams() -> u64 {
 }
 
 #[test]
-fn probes_for_dead_nodes_leave_room_for_the_living() {
+fn probes_to_dead_nodes_do_not_fill_send_buffer() {
     enter_empty_network();
-    let living = UdpSocket::bind("192.0.2.1:0").unwrap();
-    living.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let live_peer = UdpSocket::bind("192.0.2.1:0").unwrap();
+    live_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
     let dead = (3..=16).map(|last| SocketAddr::from(([192, 0, 2, last], DEFAULT_PORT)));
-    let addresses = [living.local_addr().unwrap()].into_iter().chain(dead);
+    let addresses = [live_peer.local_addr().unwrap()].into_iter().chain(dead);
     let peers = (2..)
         .zip(addresses)
         .map(|(index, address)| Peer { index, address });
@@ -68,7 +68,7 @@ fn probes_for_dead_nodes_leave_room_for_the_living() {
     let _probe = start(config, watched, Box::new(NoopSink)).unwrap();
     // Each of 30 rounds sends a probe and an echo. ARP gives up after as many rounds.
     for _ in 0..60 {
-        living.recv(&mut [0; 2048]).unwrap();
+        live_peer.recv(&mut [0; 2048]).unwrap();
     }
     assert_eq!(refused_datagrams(), 0);
 }

@@ -14,7 +14,7 @@ use skep_orchestrator::{explain, ipam, overview, snapshot};
 /// No swarm has the memory for a service with more tasks.
 const MAX_TASKS: u64 = 1_000_000;
 
-/// The leader creates every task that a service asks for, so an unbounded number would use up the memory of
+/// The leader creates every task that a service requests, so an unbounded number would use up the memory of
 /// all managers.
 pub fn check_demand(state: &ClusterState) {
     for service in state.services.values() {
@@ -33,11 +33,11 @@ pub fn check(state: &ClusterState, now: Timestamp) {
     for node_id in state.nodes.keys() {
         check_items(state, node_id);
     }
-    let facts = Observations {
+    let observations = Observations {
         now: now / 1_000_000_000,
         ..Observations::default()
     };
-    health::find(state, &facts);
+    health::find(state, &observations);
     overview::overview(state, &BTreeSet::new());
     for service in state.services.values() {
         explain::service(state, service, now);

@@ -124,11 +124,11 @@ impl World {
                 &SkipCache::default(),
             );
             let is_crowded = plan.steps.len() > 4 * MAX_TASKS;
-            let mut room = MAX_TASKS.saturating_sub(self.state.tasks.len());
+            let mut capacity = MAX_TASKS.saturating_sub(self.state.tasks.len());
             plan.steps.retain(|step| {
                 let creates = matches!(step.action, Some(TaskAction::Create(_)));
-                let is_kept = !creates || room > 0;
-                room = room.saturating_sub(usize::from(creates));
+                let is_kept = !creates || capacity > 0;
+                capacity = capacity.saturating_sub(usize::from(creates));
                 is_kept
             });
             let index = self.state.index;
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// Each node reports that its tasks have the state that its assignments ask for.
+    /// Each node reports that its tasks have the desired state of their assignments.
     fn report_desired_states(&mut self) {
         self.report(|task| {
             let goal = match task.desired_state() {

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_input_is_read_as_it_was_written() {
+    fn escaping_round_trips() {
         let inputs: [&[u8]; 5] = [
             b"GET /a\n\n#b \n",
             b"\n\\x41\\\xff\\\\x",

@@ -1,6 +1,6 @@
-//! Tells whether an input has reached new code. `instrument.sh` makes the compiler add a counter to each edge
-//! of the control flow (LLVM's SanitizerCoverage, "inline 8bit-counters"). An ordinary build has no counters,
-//! and no input counts as new.
+//! Detects whether an input has reached new code. `instrument.sh` makes the compiler add a counter to each
+//! edge of the control flow (LLVM's SanitizerCoverage, "inline 8bit-counters"). An ordinary build has no
+//! counters, and no input counts as new.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU8;

@@ -1,5 +1,5 @@
 //! Counts the memory that the fuzzed thread allocates, and stops the thread before it exhausts the machine's
-//! memory. Other tests run in the same process, so a count for the whole process would not do.
+//! memory. Other tests run in the same process, so a process-wide count would be wrong.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

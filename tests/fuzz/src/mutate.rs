@@ -12,7 +12,7 @@ use skep_sim::SeededRng;
 use source::Source;
 
 /// The longest input, in bytes.
-const LONGEST: usize = 64 << 10;
+const MAX_INPUT_LEN: usize = 64 << 10;
 
 /// How a target's inputs are built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,26 +43,26 @@ pub fn mutate(format: Format, known: &[Vec<u8>], words: &[String], chance: &mut 
             }
             Format::Protobuf => protobuf::change(&mut source, &mut input, donor),
         }
-        input.truncate(LONGEST);
+        input.truncate(MAX_INPUT_LEN);
     }
     input
 }
 
 fn change_lines(source: &mut Source<'_>, input: &str, donor: &str) -> String {
     let mut lines: Vec<String> = input.split('\n').map(String::from).collect();
-    let theirs: Vec<&str> = donor.split('\n').collect();
+    let donor_lines: Vec<&str> = donor.split('\n').collect();
     let at = source.below(lines.len());
     match source.below(14) {
         0 => drop(lines.remove(at)),
         1 => lines.insert(source.below(lines.len()), lines[at].clone()),
-        2 => lines.insert(at + 1, source.pick(&theirs).to_string()),
-        3 => lines.extend(theirs.iter().map(ToString::to_string)),
+        2 => lines.insert(at + 1, source.pick(&donor_lines).to_string()),
+        3 => lines.extend(donor_lines.iter().map(ToString::to_string)),
         4 | 5 if !input.contains(" {\"") => lines.insert(at + 1, source.word()),
         _ => {
             // A long line has more to change than a short one.
             let other = source.below(lines.len());
             let at = std::cmp::max_by_key(at, other, |at| lines[*at].len());
-            lines[at] = change_line(source, &lines[at], &theirs);
+            lines[at] = change_line(source, &lines[at], &donor_lines);
         }
     }
     lines.join("\n")
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn json_mostly_stays_json_and_gets_limits_and_words() {
+    fn json_mutations_are_mostly_valid_and_use_limits_and_dictionary() {
         let all = mutations(
             Format::Text,
             br#"POST /a {"Labels":{"a":"b"},"N":[1]}"#,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_inside_a_protobuf_message_grows_with_its_lengths() {
+    fn nested_protobuf_mutation_updates_lengths() {
         let all = mutations(Format::Protobuf, b"\x0a\x02\x08\x01", &[]);
         assert!(all.contains(&b"\x0a\x0a\x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f".to_vec()));
     }

@@ -14,9 +14,9 @@ use crate::{corpus, coverage};
 
 /// Names a file with one input, which runs in place of the seeds.
 const INPUT: &str = "SKEP_FUZZ_INPUT";
-/// If set, a search prints each kind of failure once, goes on, and fails at its end.
+/// If set, a search prints each kind of failure once, continues, and fails at the end.
 const KEEP_GOING: &str = "SKEP_FUZZ_KEEP_GOING";
-/// Set by `cargo xtask test fuzz --minutes M`: the folder with the totals.
+/// Set by `cargo xtask test fuzz --minutes M`: the directory with the totals.
 const TOTALS: &str = "SKEP_SEARCH_TOTALS";
 
 /// The CPU time that one input may take in a debug build. Usual inputs take a hundredth of this at most.
@@ -109,7 +109,7 @@ impl Target {
         assert!(kinds.is_empty(), "{} kinds of failure", kinds.len());
     }
 
-    /// What is wrong with an outcome. The first line is the same for all failures of one kind.
+    /// Describes a failed outcome. The first line is the same for all failures of one kind.
     fn judge(&self, outcome: &Outcome) -> Option<String> {
         let Outcome { cpu, peak_bytes, .. } = outcome;
         let slow = (*cpu > CPU).then(|| format!("takes too much CPU time:\n{cpu:?}"));
@@ -154,9 +154,9 @@ impl Fuzzer<'_> {
     /// In a long run of an instrumented build, adds what earlier runs have found, and learns what the known
     /// inputs reach. From then on, the inputs of a seed depend on the earlier seeds.
     fn follow_coverage(&mut self) {
-        let folder = std::env::var_os(TOTALS).filter(|_| coverage::is_instrumented());
-        let Some(folder) = folder else { return };
-        let file = PathBuf::from(folder).join(format!("fuzz-{}-finds.txt", self.target.name));
+        let dir = std::env::var_os(TOTALS).filter(|_| coverage::is_instrumented());
+        let Some(dir) = dir else { return };
+        let file = PathBuf::from(dir).join(format!("fuzz-{}-finds.txt", self.target.name));
         if file.exists() {
             let text = std::fs::read_to_string(&file).expect("read the finds of earlier runs");
             self.known.extend(corpus::parse(&text));
@@ -275,8 +275,8 @@ mod tests {
 
     #[test]
     fn the_corpora_are_small() {
-        let folder = corpus::path("dns").with_file_name("");
-        let files = std::fs::read_dir(folder).unwrap();
+        let dir = corpus::path("dns").with_file_name("");
+        let files = std::fs::read_dir(dir).unwrap();
         let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
         assert!(bytes < 1 << 20, "{bytes}");
     }

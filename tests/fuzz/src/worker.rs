@@ -52,7 +52,7 @@ pub struct Outcome {
     pub is_new: bool,
 }
 
-/// What a list of inputs did.
+/// The result of a batch of inputs.
 pub struct Report {
     pub outcomes: Vec<Outcome>,
     /// The places and the number of edges that all inputs so far have reached.
@@ -192,12 +192,12 @@ impl Bench {
         let written = self.last_input.write_all_at(input, 0);
         let written = written.and_then(|()| self.last_input.set_len(input.len() as u64));
         self.gauge.restart();
-        let begin = cpu_time();
+        let start = cpu_time();
         // The hook of `note_panics` has the message.
         drop(panic::catch_unwind(AssertUnwindSafe(|| (self.run)(input))));
         let unwritten = written.err().map(|error| format!("save the input: {error}"));
         Outcome {
-            cpu: cpu_time() - begin,
+            cpu: cpu_time() - start,
             peak_bytes: self.gauge.restart(),
             panic: PANIC.take().or(unwritten),
             is_new: self.coverage.take(),

@@ -1,5 +1,5 @@
 //! The requests that the benchmark sends to a manager's Docker API. They are those of `docker stack deploy`,
-//! `service update` and `ls`. Also stands in for the manager's Docker Engine, which the API asks for the
+//! `service update` and `ls`. Also mocks the manager's Docker Engine, which the API queries for the
 //! names of local networks.
 
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::nodes::REQUESTED_AT_LABEL;
 
-/// The name of the Engine's socket in a manager's folder.
+/// The name of the Engine's socket in a manager's directory.
 pub const ENGINE: &str = "engine.sock";
 pub const SERVICES_PER_STACK: usize = 3;
 pub const REPLICAS: usize = 10;
@@ -41,9 +41,9 @@ impl Api {
             body.to_string()
         };
         let stream = UnixStream::connect(&self.0).await?;
-        let answer = skep_common::http::send_request(stream, request.body(body)?).await?;
-        let status = answer.status();
-        let body = answer.collect().await?.to_bytes();
+        let response = skep_common::http::send_request(stream, request.body(body)?).await?;
+        let status = response.status();
+        let body = response.collect().await?.to_bytes();
         ensure!(
             status.is_success(),
             "{method} {path}: {status}: {}",

@@ -35,8 +35,8 @@ pub fn pin(cores: impl Iterator<Item = String>) -> Result<()> {
 pub struct Child {
     pub pid: u32,
     process: tokio::process::Child,
-    questions: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    requests: ChildStdin,
+    responses: Lines<BufReader<ChildStdout>>,
 }
 
 impl Child {
@@ -47,16 +47,16 @@ impl Child {
         let mut process = command.kill_on_drop(true).spawn()?;
         Ok(Child {
             pid: process.id().context("the child has no process id")?,
-            questions: process.stdin.take().context("the child has no input")?,
-            answers: BufReader::new(process.stdout.take().context("the child has no output")?).lines(),
+            requests: process.stdin.take().context("the child has no input")?,
+            responses: BufReader::new(process.stdout.take().context("the child has no output")?).lines(),
             process,
         })
     }
 
     pub async fn request<T: DeserializeOwned>(&mut self, message: &impl Serialize) -> Result<T> {
         let line = serde_json::to_string(message)? + "\n";
-        self.questions.write_all(line.as_bytes()).await?;
-        let response = self.answers.next_line().await?;
+        self.requests.write_all(line.as_bytes()).await?;
+        let response = self.responses.next_line().await?;
         let response = response.with_context(|| format!("process {} has ended", self.pid))?;
         Ok(serde_json::from_str(&response)?)
     }
@@ -81,8 +81,8 @@ impl Parent {
         Ok(line.map(|line| serde_json::from_str(&line)).transpose()?)
     }
 
-    pub fn respond(&self, answer: &impl Serialize) -> Result<()> {
-        println!("{}", serde_json::to_string(answer)?);
+    pub fn respond(&self, response: &impl Serialize) -> Result<()> {
+        println!("{}", serde_json::to_string(response)?);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! The program behind `cargo xtask bench scale`. It runs three real managers and thousands of light nodes on
-//! the loopback interface, puts load on them through the Docker API, and prints its figures as JSON.
-//! `docs/contributing/scale.md` explains the figures.
+//! the loopback interface, puts load on them through the Docker API, and prints its metrics as JSON.
+//! `docs/contributing/scale.md` explains the metrics.
 //!
 //! The only argument is a [`measure::Load`] as JSON. The program starts copies of itself for the managers and
 //! the nodes.
@@ -35,8 +35,8 @@ fn main() -> Result<()> {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     // The managers' own warnings, without those of openraft about the leader that the run kills.
     log.with_env_filter("off,skep_api=warn,skep_manager=warn").init();
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
     let argument = std::env::args().nth(1);
     let argument = argument.context("this program is started by `cargo xtask bench scale`")?;
     // Before the runtime counts its cores.

@@ -97,9 +97,9 @@ fn state(running: &RunningManager) -> Arc<ClusterState> {
 
 async fn begin(start: &Start) -> Result<RunningManager> {
     let listen: SocketAddr = std::net::TcpListener::bind((LOOPBACK, 0))?.local_addr()?;
-    let folder = start.folder.join("state");
+    let state_dir = start.folder.join("state");
     let advertise = listen.to_string();
-    std::fs::create_dir_all(&folder)?;
+    std::fs::create_dir_all(&state_dir)?;
     let Some(Invitation { address, token }) = &start.invitation else {
         let params = InitParams {
             spec: ClusterSpec::default(),
@@ -113,7 +113,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
             newest_level: feature_level::LATEST,
             clock: Clock::default(),
         };
-        return Ok(init(&folder, listen, &advertise, params).await?.0);
+        return Ok(init(&state_dir, listen, &advertise, params).await?.0);
     };
     let params = JoinParams {
         address: LOOPBACK.to_string(),
@@ -124,7 +124,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
         clock: Clock::default(),
     };
     let remotes = std::slice::from_ref(address);
-    match join(&folder, listen, &advertise, remotes, token, params)
+    match join(&state_dir, listen, &advertise, remotes, token, params)
         .await?
         .running
     {

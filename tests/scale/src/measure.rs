@@ -31,7 +31,7 @@ pub struct Load {
     updates_s: u32,
     /// Whether managers and nodes run on separate cores.
     is_pinned: bool,
-    /// The managers keep their logs below this folder.
+    /// The managers keep their logs below this directory.
     folder: PathBuf,
 }
 
@@ -42,20 +42,20 @@ pub async fn run(load: &Load) -> Result<Value> {
     );
     let dir = tempfile::tempdir_in(&load.folder)?;
     let tasks = load.nodes as usize * SERVICES_PER_STACK * REPLICAS;
-    let mut figures = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(dir.path())?});
+    let mut metrics = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(dir.path())?});
     let mut swarm = Swarm::start(dir.path(), load.is_pinned).await?;
-    figures["cores"] = json!({"managers": swarm.cores[0], "nodes": swarm.cores[1]});
-    // The figures of the finished phases tell much about a failure.
-    if let Err(error) = phases(&mut swarm, load, tasks, &mut figures).await {
-        return Err(error.context(format!("the run failed after these figures: {figures}")));
+    metrics["cores"] = json!({"managers": swarm.cores[0], "nodes": swarm.cores[1]});
+    // The metrics of the finished phases help to diagnose a failure.
+    if let Err(error) = phases(&mut swarm, load, tasks, &mut metrics).await {
+        return Err(error.context(format!("the run failed after these figures: {metrics}")));
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
-async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Value) -> Result<()> {
+async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, metrics: &mut Value) -> Result<()> {
     let phase = swarm.begin("the nodes connect")?;
     swarm.add_nodes(load.nodes).await?;
-    figures["connect"] = swarm.end(phase).await?;
+    metrics["connect"] = swarm.end(phase).await?;
 
     let leader = swarm.leader().await?;
     let api = swarm.managers[leader].api.clone();
@@ -63,28 +63,28 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Valu
     let stacks = stream::iter(0..load.nodes as usize).map(|stack| api.deploy(stack));
     let services: Vec<String> = stacks.buffer_unordered(DEPLOYERS).try_concat().await?;
     swarm.until_settled(tasks).await?;
-    figures["deploy"] = swarm.end(phase).await?;
+    metrics["deploy"] = swarm.end(phase).await?;
 
     let phase = swarm.begin("nothing happens")?;
     sleep(Duration::from_secs(load.idle_s)).await;
-    figures["idle"] = swarm.end(phase).await?;
+    metrics["idle"] = swarm.end(phase).await?;
 
     let phase = swarm.begin("services are updated")?;
     let mut service_ls = Vec::new();
     let mut node_ls = Vec::new();
-    let answers = tokio::select! {
-        answers = update(&api, &services, load) => answers?,
+    let latencies = tokio::select! {
+        latencies = update(&api, &services, load) => latencies?,
         listed = list(&api, &mut service_ls, &mut node_ls) => return listed,
     };
-    let asking_s = phase.began.elapsed().as_secs_f64();
+    let request_phase_s = phase.started.elapsed().as_secs_f64();
     swarm.until_settled(tasks).await?;
-    figures["updates"] = swarm.end(phase).await?;
-    figures["updates"]["asking_s"] = asking_s.into();
-    figures["updates"]["answer_ms"] = percentiles(answers);
-    figures["updates"]["service_ls_ms"] = percentiles(service_ls);
-    figures["updates"]["node_ls_ms"] = percentiles(node_ls);
+    metrics["updates"] = swarm.end(phase).await?;
+    metrics["updates"]["asking_s"] = request_phase_s.into();
+    metrics["updates"]["answer_ms"] = percentiles(latencies);
+    metrics["updates"]["service_ls_ms"] = percentiles(service_ls);
+    metrics["updates"]["node_ls_ms"] = percentiles(node_ls);
 
-    figures["failover"] = kill_leader(swarm, load.nodes).await?;
+    metrics["failover"] = kill_leader(swarm, load.nodes).await?;
     Ok(())
 }
 
@@ -103,13 +103,13 @@ async fn update(api: &Api, services: &[String], load: &Load) -> Result<Vec<f64>>
     updates.buffered(UPDATERS.min(services.len())).try_collect().await
 }
 
-/// Asks for the lists of services and nodes in turn, and notes the milliseconds. Returns only with an error.
+/// Lists services and nodes alternately, and records the latencies in ms. Returns only with an error.
 async fn list(api: &Api, services: &mut Vec<f64>, nodes: &mut Vec<f64>) -> Result<()> {
     loop {
         for (path, times) in [("/services?status=true", &mut *services), ("/nodes", &mut *nodes)] {
-            let began = Instant::now();
+            let start = Instant::now();
             api.call("GET", path, &Value::Null).await?;
-            times.push(began.elapsed().as_secs_f64() * 1e3);
+            times.push(start.elapsed().as_secs_f64() * 1e3);
             sleep(LIST_INTERVAL).await;
         }
     }
@@ -129,13 +129,13 @@ async fn kill_leader(swarm: &mut Swarm, nodes: u32) -> Result<Value> {
             .await
         {
             Ok(_) => break,
-            Err(error) if phase.began.elapsed() > Duration::from_secs(60) => return Err(error),
+            Err(error) if phase.started.elapsed() > Duration::from_secs(60) => return Err(error),
             Err(_) => sleep(Duration::from_millis(20)).await,
         }
     }
-    let first_write_s = phase.began.elapsed().as_secs_f64();
+    let first_write_s = phase.started.elapsed().as_secs_f64();
     swarm.until_complete_sets(nodes).await?;
-    let mut figures = swarm.end(phase).await?;
-    figures["first_write_s"] = first_write_s.into();
-    Ok(figures)
+    let mut metrics = swarm.end(phase).await?;
+    metrics["first_write_s"] = first_write_s.into();
+    Ok(metrics)
 }

@@ -118,11 +118,11 @@ pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<NodeStats>>) {
             tally.complete_sets += u64::from(set.kind() == AssignmentsKind::Complete);
             tally.bytes += set.encoded_len() as u64;
             let new = tasks.values().filter(|task| known.insert(task.id.clone()));
-            let asked =
+            let requested_at =
                 new.filter_map(|task| task.spec.container.labels.get(REQUESTED_AT_LABEL)?.parse().ok());
             tally
                 .delays_ms
-                .extend(asked.map(|at: Timestamp| (now - at) as f64 / 1e6));
+                .extend(requested_at.map(|at: Timestamp| (now - at) as f64 / 1e6));
         }
         for id in set.changes.removed.tasks.keys() {
             known.remove(id);

@@ -36,7 +36,7 @@ pub struct Swarm {
 
 /// The beginning of a phase of a run.
 pub struct Phase {
-    pub began: Instant,
+    pub started: Instant,
     managers: Vec<Usage>,
     nodes_cpu_s: f64,
 }
@@ -111,13 +111,13 @@ impl Swarm {
         Ok(())
     }
 
-    /// Waits until the nodes have got so many complete sets in this phase.
+    /// Waits until the nodes have received the given number of complete sets in this phase.
     pub async fn until_complete_sets(&mut self, count: u32) -> Result<()> {
-        let began = Instant::now();
+        let start = Instant::now();
         while self.tally.complete_sets < u64::from(count) {
             let got = self.tally.complete_sets;
             ensure!(
-                began.elapsed() < WAIT_TIMEOUT,
+                start.elapsed() < WAIT_TIMEOUT,
                 "only {got} of {count} nodes have got their items"
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -126,27 +126,27 @@ impl Swarm {
         Ok(())
     }
 
-    /// Counting costs CPU time, so this asks the last manager, whose figures are not reported.
+    /// Counting costs CPU time, so this queries the last manager, whose metrics are not reported.
     async fn state_counts(&mut self) -> Result<StateCounts> {
         let last = self.managers.len() - 1;
         self.managers[last].process.request(&ControlRequest::Count).await
     }
 
-    /// Waits until so many tasks run with the newest specs, and all other tasks have ended.
+    /// Waits until `tasks` tasks run with the newest specs, and all other tasks have ended.
     pub async fn until_settled(&mut self, tasks: usize) -> Result<()> {
-        let began = Instant::now();
+        let start = Instant::now();
         loop {
-            let asked = Instant::now();
+            let polled_at = Instant::now();
             let census = self.state_counts().await?;
             if (census.current, census.in_transit) == (tasks, 0) {
                 return Ok(());
             }
             ensure!(
-                began.elapsed() < WAIT_TIMEOUT,
-                "the swarm does not come to rest: {census:?}"
+                start.elapsed() < WAIT_TIMEOUT,
+                "the swarm does not converge: {census:?}"
             );
             tokio::time::sleep(
-                (asked.elapsed() * 4).clamp(Duration::from_millis(100), Duration::from_secs(2)),
+                (polled_at.elapsed() * 4).clamp(Duration::from_millis(100), Duration::from_secs(2)),
             )
             .await;
         }
@@ -154,7 +154,7 @@ impl Swarm {
 
     /// The position of the leader in [`Swarm::managers`].
     pub async fn leader(&mut self) -> Result<usize> {
-        let began = Instant::now();
+        let start = Instant::now();
         loop {
             for (number, manager) in self.managers.iter_mut().enumerate() {
                 if manager
@@ -166,7 +166,7 @@ impl Swarm {
                     return Ok(number);
                 }
             }
-            ensure!(began.elapsed() < WAIT_TIMEOUT, "no manager leads");
+            ensure!(start.elapsed() < WAIT_TIMEOUT, "no manager leads");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -188,15 +188,15 @@ impl Swarm {
         self.tally = NodeStats::default();
         let (managers, nodes_cpu_s) = self.usage()?;
         Ok(Phase {
-            began: Instant::now(),
+            started: Instant::now(),
             managers,
             nodes_cpu_s,
         })
     }
 
-    /// The figures that all phases have.
+    /// The metrics that all phases have.
     pub async fn end(&mut self, phase: Phase) -> Result<Value> {
-        let seconds = phase.began.elapsed().as_secs_f64();
+        let seconds = phase.started.elapsed().as_secs_f64();
         let (managers, nodes_cpu_s) = self.usage()?;
         self.collect_node_stats().await?;
         let used = |number: usize| {
@@ -210,7 +210,7 @@ impl Swarm {
         };
         let leader = self.leader().await?;
         let census = self.state_counts().await?;
-        let figures = json!({
+        let metrics = json!({
             "seconds": seconds,
             "load": load_average()?,
             "leader": used(leader),
@@ -227,6 +227,6 @@ impl Swarm {
             managers[leader].cpu_s - phase.managers[leader].cpu_s,
             managers[leader].memory_mib
         );
-        Ok(figures)
+        Ok(metrics)
     }
 }

@@ -58,15 +58,15 @@ pub fn load_average() -> Result<f64> {
     field(&fs::read_to_string("/proc/loadavg")?, "")
 }
 
-/// The milliseconds that it takes to append 4 KiB to a file in the folder and to sync the file, as a
+/// The milliseconds that it takes to append 4 KiB to a file in the directory and to sync the file, as a
 /// [`percentiles`].
 pub fn fsync_ms(dir: &Path) -> Result<Value> {
     let mut file = tempfile::tempfile_in(dir)?;
     let once = |_| {
-        let began = Instant::now();
+        let start = Instant::now();
         file.write_all(&[1; 4096])?;
         file.sync_data()?;
-        Ok(began.elapsed().as_secs_f64() * 1e3)
+        Ok(start.elapsed().as_secs_f64() * 1e3)
     };
     Ok(percentiles((0..50).map(once).collect::<Result<_>>()?))
 }

@@ -40,7 +40,7 @@ pub fn cut_power(host: HostId, dir: &Path, rng: &mut SeededRng) {
     }
 }
 
-/// Copies a folder of a host. The copy is durable, and no dead process has locked its files.
+/// Copies a directory of a host. The copy is durable, and no dead process has locked its files.
 pub fn copy(host: HostId, from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

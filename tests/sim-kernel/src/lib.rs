@@ -45,7 +45,7 @@ pub struct Kernel {
     /// New threads belong to this process instead of the caller's process.
     starting: Option<Process>,
     turns: BTreeMap<Thread, Turn>,
-    /// The threads that somebody may still join, by `pthread_t`.
+    /// The threads that can still be joined, by `pthread_t`.
     handles: BTreeMap<libc::pthread_t, Thread>,
     entropy: SeededRng,
     dials: u32,
@@ -164,15 +164,15 @@ fn block(wait: Wait, limit: Option<Duration>) -> bool {
 }
 
 fn readable(files: &[i32]) -> Vec<i32> {
-    let ask = |fd: &i32| libc::pollfd {
+    let to_pollfd = |fd: &i32| libc::pollfd {
         fd: *fd,
         events: libc::POLLIN,
         revents: 0,
     };
-    let mut asked: Vec<libc::pollfd> = files.iter().map(ask).collect();
+    let mut pollfds: Vec<libc::pollfd> = files.iter().map(to_pollfd).collect();
     // SAFETY: the pointer and the length are those of one vector.
-    unsafe { libc::poll(asked.as_mut_ptr(), asked.len() as libc::nfds_t, 0) };
-    let found = asked.iter().filter(|file| file.revents != 0);
+    unsafe { libc::poll(pollfds.as_mut_ptr(), pollfds.len() as libc::nfds_t, 0) };
+    let found = pollfds.iter().filter(|file| file.revents != 0);
     found.map(|file| file.fd).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Replaces the C library's functions for TCP. A TCP socket of a simulated host is really a Unix socket with
-//! an abstract name (unix(7)). The names hold the IP addresses. Real TCP would not do, because its timers run
-//! on the real clock.
+//! an abstract name (unix(7)). The names hold the IP addresses. Real TCP is unsuitable, because its timers
+//! run on the real clock.
 
 use std::ffi::{c_int, c_void};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -170,9 +170,9 @@ unsafe fn with_address(
     length: *mut socklen_t,
     flags: c_int,
 ) -> c_int {
-    // SAFETY: the caller gives room for an address of that length, or null.
+    // SAFETY: the caller provides a buffer for an address of that length, or null.
     unsafe {
-        let room = length.as_ref().map_or(0, |length| *length);
+        let capacity = length.as_ref().map_or(0, |length| *length);
         let result = real(
             number,
             &[socket as usize, output as usize, length as usize, flags as usize],
@@ -181,7 +181,7 @@ unsafe fn with_address(
             && !output.is_null()
             && let Some(source) = source_in(std::slice::from_raw_parts(
                 output.cast(),
-                room.min(*length) as usize,
+                capacity.min(*length) as usize,
             ))
         {
             let address = SockAddr::from(SocketAddrV4::new(source, 40_000));

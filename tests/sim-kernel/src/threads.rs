@@ -39,7 +39,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) 
         });
         seconds += EPOCH_S - UPTIME.as_secs() as i64 + ahead;
     }
-    // SAFETY: the caller gives room for the time.
+    // SAFETY: the caller provides a buffer for the time.
     unsafe { ((*time).tv_sec, (*time).tv_nsec) = (seconds, now.subsec_nanos().into()) };
     0
 }
@@ -74,7 +74,7 @@ fn duration(time: &timespec) -> Duration {
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize {
     let filled = enter(|kernel, _| {
         for at in 0..length {
-            // SAFETY: the caller gives room for so many bytes.
+            // SAFETY: the caller provides a buffer of this length.
             unsafe { buffer.add(at).write(kernel.entropy.next_u64() as u8) };
         }
     });
@@ -129,19 +129,24 @@ unsafe fn futex(address: usize, operation: c_int, value: u32, time: *const times
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn epoll_wait(epoll: c_int, events: *mut c_void, room: c_int, timeout_ms: c_int) -> c_int {
-    let look = |timeout_ms: c_int| {
+unsafe extern "C" fn epoll_wait(
+    epoll: c_int,
+    events: *mut c_void,
+    max_events: c_int,
+    timeout_ms: c_int,
+) -> c_int {
+    let poll = |timeout_ms: c_int| {
         let arguments = [
             epoll as usize,
             events as usize,
-            room as usize,
+            max_events as usize,
             timeout_ms as usize,
         ];
         // SAFETY: the caller's arguments, and no signal mask.
         unsafe { real(libc::SYS_epoll_pwait, &arguments) as c_int }
     };
     if !is_simulated() {
-        return look(timeout_ms);
+        return poll(timeout_ms);
     }
     let limit = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
     // A thread that only polls gives up its turn too, so that the scheduler notices an endless loop.
@@ -149,7 +154,7 @@ unsafe extern "C" fn epoll_wait(epoll: c_int, events: *mut c_void, room: c_int, 
         0 => block(Wait::Nothing, None),
         _ => block(Wait::Readable(epoll), limit),
     };
-    look(0)
+    poll(0)
 }
 
 struct Start {
@@ -204,7 +209,7 @@ extern "C" fn run(start: *mut c_void) -> *mut c_void {
     // keys after those.
     let key = KEY.get_or_init(|| {
         let mut key = 0;
-        // SAFETY: `key` has room for the key.
+        // SAFETY: `key` is valid for writes.
         assert_eq!(unsafe { libc::pthread_key_create(&mut key, Some(end)) }, 0);
         key
     });

@@ -65,7 +65,7 @@ enum SpaceNeed {
 }
 
 impl State {
-    fn failure(&mut self, path: &Path, room: SpaceNeed) -> Option<io::Error> {
+    fn failure(&mut self, path: &Path, space: SpaceNeed) -> Option<io::Error> {
         let applies = |fault: &&mut Fault| path.to_string_lossy().contains(fault.path);
         let fault = self.fault.as_mut().filter(applies)?;
         if fault.after > 0 {
@@ -73,7 +73,7 @@ impl State {
             return None;
         }
         let code = match fault.failure {
-            Failure::Full if room == SpaceNeed::NotNeeded => return None,
+            Failure::Full if space == SpaceNeed::NotNeeded => return None,
             Failure::Full => ENOSPC,
             Failure::Broken => {
                 self.fault = None;
@@ -85,9 +85,9 @@ impl State {
     }
 
     /// Begins a step. The caller changes the image afterwards.
-    fn step(&mut self, path: &Path, room: SpaceNeed) -> io::Result<()> {
+    fn step(&mut self, path: &Path, space: SpaceNeed) -> io::Result<()> {
         self.history.push(self.image.clone());
-        self.failure(path, room).map_or(Ok(()), Err)
+        self.failure(path, space).map_or(Ok(()), Err)
     }
 
     /// A write that fails writes its first half.
@@ -163,7 +163,7 @@ impl SimDisk {
         self.state.lock().syncs
     }
 
-    /// The file system as it was after so many steps.
+    /// The file system as it was after the given number of steps.
     pub fn image_after(&self, steps: usize) -> Image {
         let state = self.state.lock();
         state.history.get(steps).unwrap_or(&state.image).clone()
@@ -260,7 +260,7 @@ impl Disk for SimDisk {
         let path = self.inside(path)?;
         let mut state = self.state.lock();
         state.step(path, SpaceNeed::Needed)?;
-        state.image.create_folder(path).map(drop)
+        state.image.create_dir(path).map(drop)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -300,7 +300,7 @@ impl Disk for SimDisk {
         let mut state = self.state.lock();
         let dir = state.image.find(path)?;
         state.step(path, SpaceNeed::Needed)?;
-        state.image.sync_folder(dir);
+        state.image.sync_dir(dir);
         Ok(())
     }
 }

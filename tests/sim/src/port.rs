@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_that_begin_at_the_same_block_share_no_port() {
+    fn processes_starting_at_same_block_share_no_port() {
         let mut processes = [Reserved::new(), Reserved::new()];
         let mut ports = BTreeSet::new();
         for _ in 0..3 * BLOCK_SIZE {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 /// The first seed. Without [`SECONDS_VAR`], the only seed.
 const SEED_VAR: &str = "SKEP_SEARCH_SEED";
-/// How long the search goes on.
+/// How long the search runs.
 const SECONDS_VAR: &str = "SKEP_SEARCH_SECONDS";
-/// The folder with the totals of earlier runs.
+/// The directory with the totals of earlier runs.
 const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 
 /// Calls `run` for each seed. `run` returns the number of cases that it checked, and panics if it finds a
@@ -21,7 +21,7 @@ const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
     let chosen = number(SEED_VAR);
     let limit = number(SECONDS_VAR).map(Duration::from_secs);
-    let file = totals_dir().map(|folder| folder.join(format!("{topic}-{part}")));
+    let file = totals_dir().map(|dir| dir.join(format!("{topic}-{part}")));
     let before = file.as_deref().map_or_else(Totals::default, Totals::read);
     let seeds = match (chosen, limit) {
         (None, None) => usual,
@@ -29,17 +29,17 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
         (_, Some(_)) => chosen.unwrap_or(before.seeds)..u64::MAX,
     };
     let first = seeds.start;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut now = Totals::default();
     for seed in seeds {
         let _running = SeedGuard { topic, part, seed };
         now.cases += run(seed);
         now.seeds += 1;
-        now.seconds = begin.elapsed().as_secs();
+        now.seconds = start.elapsed().as_secs();
         if let Some(file) = &file {
             before.plus(now).write(file);
         }
-        if limit.is_some_and(|limit| begin.elapsed() >= limit) {
+        if limit.is_some_and(|limit| start.elapsed() >= limit) {
             break;
         }
     }
@@ -49,7 +49,7 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
     }
 }
 
-/// The folder with the totals of earlier runs, if this run adds to them. A search may keep more figures
+/// The directory with the totals of earlier runs, if this run adds to them. A search may keep more metrics
 /// there.
 pub fn totals_dir() -> Option<PathBuf> {
     let adds = number(SEED_VAR).is_none() && number(SECONDS_VAR).is_some();
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn totals_are_read_as_they_were_written() {
+    fn totals_round_trip() {
         let totals = Totals {
             seeds: 3,
             cases: 1200,

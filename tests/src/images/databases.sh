@@ -1,5 +1,5 @@
 #!/bin/sh
-# The program of the image `databases`. Each database has a folder in /data.
+# The program of the image `databases`. Each database has a directory in /data.
 #
 # databases run     Starts the databases and commits the numbers 1, 2, 3 and so on to each. After a database has confirmed a commit, the
 #                   number is added to /witness/NAME. SIGTERM stops everything, but only when /witness/hold does not exist.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Adds this machine's PostgreSQL, SQLite and Redis, with their libraries, to the root file system in the folder $1.
+# Adds this machine's PostgreSQL, SQLite and Redis, with their libraries, to the root file system in the directory $1.
 set -eu
 cd "$1"
 postgres=$(ls -d /usr/lib/postgresql/*/bin/postgres | sort -V | tail -n 1)

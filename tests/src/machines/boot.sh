@@ -1,5 +1,5 @@
 # Boots a machine. Runs in a mount namespace of its own, so that all mounts go with the machine.
-# Arguments: the common tree, the machine's folder, its name, its network namespace, its run's cgroup, its memory in bytes,
+# Arguments: the common tree, the machine's directory, its name, its network namespace, its run's cgroup, its memory in bytes,
 # and whether it has only cgroup v2.
 tree=$1 own=$2 name=$3 network=$4 group=$5 memory=$6 cgroup_v2=$7
 
@@ -25,7 +25,7 @@ root=$own/root
 if [ ! -e "$root/etc/machine-setup" ]; then
   echo "$name" >"$root/etc/hostname"
   printf '127.0.0.1 localhost\n' >"$root/etc/hosts"
-  # Nobody answers there, and every question fails at once.
+  # Nothing listens there, so every query fails at once.
   echo 'nameserver 127.0.0.1' >"$root/etc/resolv.conf"
   : >"$root/etc/machine-id"
   rm -f "$root/var/lib/dbus/machine-id"
@@ -66,7 +66,7 @@ fi
 [ "$cgroup_v2" = false ] || export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
 export SYSTEMD_NSPAWN_API_VFS_WRITABLE=yes
 # systemd-nspawn keeps files by the name in --machine, so that name differs between runs.
-# /var/lib/docker is a plain folder: Docker's overlays do not stand on an overlay.
+# /var/lib/docker is a plain directory: Docker's overlays do not stand on an overlay.
 exec systemd-nspawn --quiet --directory="$root" --boot --register=no --keep-unit --resolv-conf=off --console=pipe \
   --machine="$group-$name" --hostname="$name" --network-namespace-path="$network" --capability=all \
   --system-call-filter='@mount @keyring @debug @module bpf perf_event_open' \

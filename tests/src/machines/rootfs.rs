@@ -24,15 +24,15 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Returns the path of the root file system. Builds it if none exists with these packages.
 pub fn make() -> Result<PathBuf> {
-    let asked = std::env::var("SKEP_MACHINES").unwrap_or_else(|_| RELEASES[0].0.to_string());
-    let release = RELEASES.iter().find(|(name, ..)| *name == asked);
+    let requested = std::env::var("SKEP_MACHINES").unwrap_or_else(|_| RELEASES[0].0.to_string());
+    let release = RELEASES.iter().find(|(name, ..)| *name == requested);
     let (name, more, mirror) =
-        release.with_context(|| format!("SKEP_MACHINES: no release {asked} is known"))?;
+        release.with_context(|| format!("SKEP_MACHINES: no release {requested} is known"))?;
     let directory = target_dir().join("machines").join(name);
     let tree = directory.join("tree");
     let note = directory.join("packages");
     let wanted = format!("{PACKAGES}{more}\n");
-    if fs::read_to_string(&note).is_ok_and(|made| made == wanted) {
+    if fs::read_to_string(&note).is_ok_and(|built| built == wanted) {
         return tree.canonicalize().context("the tree");
     }
     if tree.exists() {

@@ -1,7 +1,7 @@
 //! Gives a node's agent a wall clock that a test can set. The host's clock never changes.
 //!
 //! Time namespaces cannot shift the wall clock, so the agent runs with libfaketime. dockerd and the
-//! containers keep the host's time, because they do not ask the C library for it. The monotonic clock stays
+//! containers keep the host's time, because they do not get it from the C library. The monotonic clock stays
 //! right, as on a real host.
 
 use std::fs;
@@ -25,12 +25,14 @@ impl Node {
             .with_context(|| format!("write {}", file.display()))
     }
 
-    /// Asks the agent for its time. Returns how many seconds that is ahead of the host's, and fails after
+    /// Queries the agent's time. Returns how many seconds that is ahead of the host's, and fails after
     /// `deadline`.
     pub fn clock_ahead_s(&self, deadline: Duration) -> Result<i64> {
         let measure =
             http::request_at(&self.docker_host(), "GET", "/skep/measure", None, deadline)?.json()?;
-        let nanos = measure["at"].as_i64().context("the agent's answer has no time")?;
+        let nanos = measure["at"]
+            .as_i64()
+            .context("the agent's response has no time")?;
         Ok(nanos / 1_000_000_000 - i64::try_from(client::unix_ms() / 1000)?)
     }
 

@@ -1,6 +1,6 @@
 //! Gives a node a disk of its own, which can fill up, and which loses unsynced data in a power cut.
 //!
-//! The disk is an ext4 file system on a loop device, and holds the folders of both Skep and Docker. It is
+//! The disk is an ext4 file system on a loop device, and holds the directories of both Skep and Docker. It is
 //! mounted only in the node's namespace, so the mount and the loop device end with the node.
 
 use std::fs;
@@ -38,7 +38,7 @@ impl Node {
         self.cut()?;
         self.exec(&["sh", "-ec", SHUT_DOWN])?.ok()?;
         self.kill()?;
-        // This folder is the node's /run/skep, which a real host has in memory.
+        // This directory is the node's /run/skep, which a real host has in memory.
         fs::remove_dir_all(&self.directory).with_context(|| format!("remove {}", self.directory.display()))
     }
 

@@ -54,7 +54,7 @@ impl Node {
         applied.map(drop)
     }
 
-    /// Asks each running agent of the cluster. Agents that are in no swarm are left out.
+    /// Queries each running agent of the cluster. Agents that are in no swarm are left out.
     fn progress_of_members(&self) -> Result<Vec<Progress>> {
         let mut members = Vec::new();
         for entry in fs::read_dir(&self.settings.run.directory)? {

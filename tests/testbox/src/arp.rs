@@ -1,7 +1,7 @@
 //! `skep-testbox arp`: prints which hosts answer ARP requests for an address, or announce that address.
 //!
 //! Run this command on a machine whose kernel drops all incoming ARP packets. That kernel never gets an
-//! answer, so it repeats its ARP request every `retrans_time_ms`. This program still sees every answer and
+//! reply, so it repeats its ARP request every `retrans_time_ms`. This program still sees every reply and
 //! announcement.
 
 use std::net::{Ipv4Addr, UdpSocket};
@@ -17,8 +17,8 @@ use crate::json::unix_ms;
 
 const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 
-/// Asks for `--address` (which may be given several times) for `--seconds`, and prints a JSON line for
-/// each answer or announcement.
+/// Resolves `--address` (which may be given several times) for `--seconds`, and prints a JSON line for
+/// each reply or announcement.
 pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
     let addresses: Vec<Ipv4Addr> = arguments
         .values("--address")
@@ -35,9 +35,9 @@ pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
     .map_err(|error| format!("packet socket: {error}"))?;
     let reason = UdpSocket::bind("0.0.0.0:0").map_err(|error| format!("UDP: {error}"))?;
     println!("ready");
-    let begin = Instant::now();
-    let mut next = begin;
-    while begin.elapsed() < length {
+    let start = Instant::now();
+    let mut next = start;
+    while start.elapsed() < length {
         if Instant::now() >= next {
             // The kernel sends ARP requests only while it has something to send, and gives up after a while.
             for address in &addresses {
@@ -78,7 +78,7 @@ struct ArpClaim {
     announcement: bool,
 }
 
-/// Reads an Ethernet frame with an ARP packet (RFC 826) in which somebody claims an address.
+/// Reads an Ethernet frame with an ARP packet (RFC 826) in which a host claims an address.
 fn parse_claim(frame: &[u8]) -> Option<ArpClaim> {
     if frame.get(12..14)? != ETHERTYPE_ARP {
         return None;
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_and_announcements_are_told_from_questions() {
+    fn distinguishes_replies_and_announcements_from_requests() {
         let claim = |announcement| {
             Some(ArpClaim {
                 address: Ipv4Addr::new(10, 0, 0, 7),

@@ -58,22 +58,22 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
         sockets.push(socket.map_err(|error| format!("UDP to {address}:{port}: {error}"))?);
     }
-    let mut asked = 0u32;
-    let mut answered = 0u32;
+    let mut sent = 0u32;
+    let mut received = 0u32;
     let mut refused = 0u32;
-    let begin = Instant::now();
-    let mut last = begin;
+    let start = Instant::now();
+    let mut last = start;
     let mut gaps = Gaps::default();
     loop {
-        let now = begin.elapsed();
-        if now >= length + DRAIN_TIMEOUT || (now >= length && answered >= asked) {
+        let now = start.elapsed();
+        if now >= length + DRAIN_TIMEOUT || (now >= length && received >= sent) {
             break;
         }
-        let due = interval * asked;
+        let due = interval * sent;
         if now < length && now >= due {
             // An error is an ICMP rejection of an earlier request. It does not count as a response.
-            refused += u32::from(sockets[asked as usize % FLOWS].send(b"who are you?").is_err());
-            asked += 1;
+            refused += u32::from(sockets[sent as usize % FLOWS].send(b"who are you?").is_err());
+            sent += 1;
             continue;
         }
         wait(
@@ -88,7 +88,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
         for socket in &sockets {
             loop {
                 match socket.recv(&mut buffer) {
-                    Ok(_) => answered += 1,
+                    Ok(_) => received += 1,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     Err(_) => {
                         refused += 1;
@@ -103,10 +103,10 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
     }
     // Otherwise, an address that stopped responding would show no gap at all. The time after the last request
     // is no gap.
-    let silence = length.saturating_sub(last.duration_since(begin));
+    let silence = length.saturating_sub(last.duration_since(start));
     gaps.note(silence, unix_ms().saturating_sub(last.elapsed().as_millis()));
     println!(
-        "{{\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"gaps\":[{}],\"asked\":{asked},\"answered\":{answered},\"refused\":{refused}}}",
+        "{{\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"gaps\":[{}],\"asked\":{sent},\"answered\":{received},\"refused\":{refused}}}",
         gaps.longest.as_millis(),
         gaps.longest_began,
         gaps.listed.join(",")

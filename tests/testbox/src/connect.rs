@@ -28,12 +28,12 @@ pub fn connect(arguments: &Arguments<'_>) -> Result<(), String> {
     let seconds: u32 = arguments.number("--seconds", 5);
     let timeout = Duration::from_millis(arguments.number("--timeout-ms", 5000));
     let summary = &Mutex::new(Summary::default());
-    let begin = Instant::now();
+    let start = Instant::now();
     let count = rate * seconds;
     std::thread::scope(|scope| {
         for number in 0..count {
             let due = Duration::from_secs(1) * number / rate;
-            std::thread::sleep(due.saturating_sub(begin.elapsed()));
+            std::thread::sleep(due.saturating_sub(start.elapsed()));
             scope.spawn(move || {
                 let started = Instant::now();
                 let started_unix_ms = unix_ms();

@@ -74,12 +74,12 @@ where
     let count: usize = arguments.number("--count", 1);
     let interval = Duration::from_millis(arguments.number("--interval-ms", 0));
     let timeout = Duration::from_millis(arguments.number("--timeout-ms", 5000));
-    let begin = Instant::now();
+    let start = Instant::now();
     let one = |number: usize| {
-        let started = begin.elapsed();
+        let started = start.elapsed();
         let result = request(timeout);
         let failed = result.is_err();
-        report(number, started, begin.elapsed() - started, result);
+        report(number, started, start.elapsed() - started, result);
         failed
     };
     if interval.is_zero() {
@@ -99,7 +99,7 @@ where
     std::thread::scope(|scope| {
         for number in 0..count {
             let due = interval * u32::try_from(number).unwrap_or(u32::MAX);
-            std::thread::sleep(due.saturating_sub(begin.elapsed()));
+            std::thread::sleep(due.saturating_sub(start.elapsed()));
             if stop.load(Ordering::Relaxed) {
                 break;
             }
@@ -167,7 +167,7 @@ fn open(target: &Target, timeout: Duration) -> std::io::Result<TcpStream> {
     Ok(connection)
 }
 
-/// `stream URL --seconds N`: reads lines and says how long the longest silence was.
+/// `stream URL --seconds N`: reads lines and prints the longest gap between them.
 pub fn stream(arguments: &Arguments<'_>) -> Result<(), String> {
     let target = parse_url(arguments.first()?)?;
     let length = Duration::from_secs(arguments.number("--seconds", 5));
@@ -175,14 +175,14 @@ pub fn stream(arguments: &Arguments<'_>) -> Result<(), String> {
     connection
         .set_read_timeout(Some(Duration::from_millis(100)))
         .map_err(|error| error.to_string())?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut lines = 0u64;
     let mut gap = Duration::ZERO;
     let mut last = Instant::now();
     let mut end = "time";
     let mut reader = BufReader::new(connection);
     let mut line = String::new();
-    while begin.elapsed() < length {
+    while start.elapsed() < length {
         match reader.read_line(&mut line) {
             Ok(0) => {
                 end = "closed";

@@ -57,7 +57,7 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     }
 }
 
-/// Opens the named pipe whose closing tells the switch that this node has died. It is opened for reading and
+/// Opens the named pipe whose closing shows the switch that this node has died. It is opened for reading and
 /// writing, because the reader may not exist yet.
 fn open_liveness_pipe(path: &str) -> Result<fs::File, String> {
     let both = fs::OpenOptions::new().read(true).write(true).open(path);
@@ -117,9 +117,9 @@ fn new_sys() -> Result<(), String> {
 /// An empty /run, with the node's directory of the run (seen from outside as well) as /run/skep.
 fn new_run(run: &Path) -> Result<(), String> {
     attach("tmpfs", STAGING_DIR, "tmpfs")?;
-    let stage = Path::new(STAGING_DIR);
+    let staging = Path::new(STAGING_DIR);
     for directory in ["skep", "lock", "docker/plugins"] {
-        make_directory(&stage.join(directory))?;
+        make_directory(&staging.join(directory))?;
     }
     bind(&run.display().to_string(), &format!("{STAGING_DIR}/skep"))?;
     replace("/run")

@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn every_kind_arrives_and_is_counted() {
+    fn every_load_kind_is_delivered_and_counted() {
         let target = target::Target::bind("127.0.0.77".parse().unwrap(), 0).unwrap();
         let address = target.address().unwrap();
         std::thread::spawn(move || target.serve_forever());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_an_error() {
+    fn missing_target_is_an_error() {
         let options = Options {
             address: "127.0.0.1:1".parse().unwrap(),
             flows: 1,
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_times_that_were_measured() {
+    fn percentiles_are_measured_values() {
         let times: Vec<Duration> = (1..=1000).map(Duration::from_micros).collect();
         let shares = [500, 990, 999].map(|part| percentile_us(&times, part).round());
         assert_eq!(shares, [500.0, 990.0, 999.0]);

@@ -109,7 +109,7 @@ impl Registry {
     /// The file behind `/v2/NAME/manifests/REFERENCE` or `/v2/NAME/blobs/DIGEST`, and its type.
     fn find(&self, path: &str) -> Option<(PathBuf, &'static str)> {
         let (front, reference) = path.rsplit_once('/')?;
-        let (folder, kind) = match front.rsplit_once('/')?.1 {
+        let (dir, kind) = match front.rsplit_once('/')?.1 {
             "manifests" => (
                 "manifests",
                 "application/vnd.docker.distribution.manifest.v2+json",
@@ -117,7 +117,7 @@ impl Registry {
             "blobs" => ("blobs", "application/octet-stream"),
             _ => return None,
         };
-        let file = self.root.join(folder).join(Path::new(reference).file_name()?);
+        let file = self.root.join(dir).join(Path::new(reference).file_name()?);
         Some((file.canonicalize().ok()?, kind))
     }
 }

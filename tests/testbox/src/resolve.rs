@@ -36,9 +36,9 @@ pub fn resolve(arguments: &Arguments<'_>) -> Result<(), String> {
         print(name, &lookup(name, kind, server, timeout)?);
         return Ok(());
     };
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut last = None;
-    while begin.elapsed() < Duration::from_secs(seconds) {
+    while start.elapsed() < Duration::from_secs(seconds) {
         // A query without a response is ignored. NXDOMAIN is not expected here.
         let Ok(mut now) = lookup(name, kind, server, timeout) else {
             continue;
@@ -100,7 +100,7 @@ pub fn lookup(
     let mut buffer = [0; 4096];
     let length = socket
         .recv(&mut buffer)
-        .map_err(|error| format!("no answer of {server}: {error}"))?;
+        .map_err(|error| format!("no response from {server}: {error}"))?;
     parse(&buffer[..length]).map_err(|reason| format!("{name}: {reason}"))
 }
 
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_of_the_server_is_read_by_the_client() {
+    fn client_parses_server_response() {
         let question = query("web.example", A, [1, 2]).unwrap();
         let mut response = vec![1, 2, 0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
         response.extend_from_slice(&question[12..]);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_and_a_cut_message_are_errors() {
+    fn refusal_and_truncated_message_are_errors() {
         assert_eq!(
             parse(&[0, 0, 0x81, 0x83, 0, 1, 0, 0, 0, 0, 0, 0]),
             Err("NXDOMAIN".to_string())

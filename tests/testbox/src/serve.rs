@@ -10,8 +10,9 @@ use crate::{json, udp_server, websocket};
 /// Serves HTTP on this port of an address, and UDP on that of all IPv4 addresses, until the process is
 /// killed.
 ///
-/// `GET /` answers once, `GET /stream` sends a line every 50 ms until the client goes away, `GET /sleep/<ms>`
-/// answers after a pause, `GET .../request` with the request itself. A WebSocket gets its messages back.
+/// `GET /` responds once, `GET /stream` sends a line every 50 ms until the client goes away,
+/// `GET /sleep/<ms>` responds after a pause, `GET .../request` with the request itself. A WebSocket gets its
+/// messages back.
 ///
 /// A connection whose first line is `ECHO`, `IDLE` or `STREAM <bytes/s>` is a session. It first gets the
 /// server's name. Then its lines are echoed, or each line gets a response, or it gets numbered lines forever.
@@ -135,11 +136,11 @@ const DEFAULT_RATE: usize = 100_000;
 fn respond_to_lines(
     mut connection: TcpStream,
     mut reader: BufReader<TcpStream>,
-    answer: impl Fn(&str) -> String,
+    respond: impl Fn(&str) -> String,
 ) -> std::io::Result<()> {
     let mut line = String::new();
     while reader.read_line(&mut line)? > 0 {
-        connection.write_all(answer(&line).as_bytes())?;
+        connection.write_all(respond(&line).as_bytes())?;
         line.clear();
     }
     Ok(())

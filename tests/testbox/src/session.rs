@@ -18,7 +18,7 @@ use crate::resolve::parse_address;
 use clock::Clock;
 use flow::{Flow, Kind, Options};
 
-/// Opens `--count` sessions, says `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and
+/// Opens `--count` sessions, prints `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and
 /// then prints one line for each. A session is ok if it made progress once more after the end of that time.
 pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     let options = options(arguments)?;
@@ -27,7 +27,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     let stop = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGTERM, Arc::clone(&stop))
         .map_err(|error| format!("SIGTERM: {error}"))?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut flows: Vec<Flow> = Vec::with_capacity(count);
     let mut failed = 0;
     while flows.len() < count && failed < MAX_FAILURES {
@@ -42,7 +42,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     // The time spent on opening the other sessions is no gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
     let stalled = run_flows(&mut flows, &options, |_| {
-        begin.elapsed() >= length || stop.load(Ordering::Relaxed)
+        start.elapsed() >= length || stop.load(Ordering::Relaxed)
     })?;
     for flow in &flows {
         print(flow, options.kind, stalled);
@@ -83,17 +83,17 @@ fn run_flows(
         for flow in flows.iter_mut().filter(|flow| !flow.ended()) {
             flow.act(now, end, options);
         }
-        let living: Vec<&Flow> = flows.iter().filter(|flow| !flow.ended()).collect();
-        if living.is_empty() {
+        let alive: Vec<&Flow> = flows.iter().filter(|flow| !flow.ended()).collect();
+        if alive.is_empty() {
             return Ok(clock.stalled());
         }
-        let due = living.iter().filter_map(|flow| flow.due()).min();
+        let due = alive.iter().filter_map(|flow| flow.due()).min();
         let pause = due.map_or(MAX_POLL_TIMEOUT, |due| {
             due.saturating_duration_since(now).min(MAX_POLL_TIMEOUT)
         });
-        let ready = ready(&living, pause)?;
-        let living = flows.iter_mut().filter(|flow| !flow.ended());
-        for (flow, _) in living.zip(ready).filter(|(_, ready)| *ready) {
+        let ready = ready(&alive, pause)?;
+        let alive = flows.iter_mut().filter(|flow| !flow.ended());
+        for (flow, _) in alive.zip(ready).filter(|(_, ready)| *ready) {
             flow.read(&mut buffer, clock.now(), end.is_some());
         }
     }
@@ -160,17 +160,17 @@ mod tests {
         };
         let mut flows: Vec<Flow> = (0..count).map(|number| Flow::open(number, &options)).collect();
         flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
-        let begin = Instant::now();
+        let start = Instant::now();
         let is_done = |flow: &Flow| matches!(kind, Kind::Idle) || flow.ended() || flow.exchanges >= 5;
         run_flows(&mut flows, &options, |flows| {
-            flows.iter().all(is_done) || begin.elapsed() > TIMEOUT
+            flows.iter().all(is_done) || start.elapsed() > TIMEOUT
         })
         .unwrap();
         flows
     }
 
     #[test]
-    fn sessions_of_every_kind_live_and_tell_who_served_them() {
+    fn sessions_of_every_kind_survive_and_report_their_server() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let tcp = listener.local_addr().unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_goes_away_or_never_was_there_is_an_error() {
+    fn lost_or_missing_server_is_an_error() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let target = listener.local_addr().unwrap();
         let server = std::thread::spawn(move || {

@@ -1,7 +1,7 @@
 //! The UDP half of the test server (`serve.rs`). Each reply is sent from the address to which the request was
 //! sent.
 //!
-//! This needs care on a machine with several addresses, because an unbound socket would answer from the
+//! This needs care on a machine with several addresses, because an unbound socket would reply from the
 //! interface's first address.
 
 use std::io::{IoSlice, IoSliceMut};
@@ -31,12 +31,12 @@ pub fn bind(port: u16) -> Result<UdpSocket, String> {
 pub fn serve(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
     loop {
         match receive(socket) {
-            Ok((Some(client), asked)) => {
+            Ok((Some(client), destination)) => {
                 if let Err(error) = send(
                     socket,
                     who(SocketAddr::V4(client.into())).as_bytes(),
                     client,
-                    asked,
+                    destination,
                 ) {
                     eprintln!("answer to {client}: {error}");
                 }
@@ -48,7 +48,7 @@ pub fn serve(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
     }
 }
 
-/// Answers IPv6 datagrams until an error occurs. The route chooses the source address of a reply.
+/// Replies to IPv6 datagrams until an error occurs. The route chooses the source address of a reply.
 pub fn serve_ipv6(port: u16, who: impl Fn(SocketAddr) -> String) -> std::io::Result<()> {
     let fd = socket::socket(AddressFamily::Inet6, SockType::Datagram, SockFlag::empty(), None)?;
     setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
@@ -72,11 +72,11 @@ fn receive(socket: &UdpSocket) -> nix::Result<(Option<SockaddrIn>, Option<in_pkt
     let mut control = cmsg_space!(in_pktinfo);
     let flags = MsgFlags::empty();
     let message = recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
-    let asked = message.cmsgs()?.find_map(|part| match part {
-        ControlMessageOwned::Ipv4PacketInfo(asked) => Some(asked),
+    let destination = message.cmsgs()?.find_map(|part| match part {
+        ControlMessageOwned::Ipv4PacketInfo(destination) => Some(destination),
         _ => None,
     });
-    Ok((message.address, asked))
+    Ok((message.address, destination))
 }
 
 fn send(
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_comes_from_the_address_that_was_asked() {
+    fn reply_source_is_request_destination() {
         let server = bind(0).unwrap();
         let port = server.local_addr().unwrap().port();
         std::thread::spawn(move || serve(&server, |client| client.to_string()));

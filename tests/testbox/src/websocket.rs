@@ -18,7 +18,7 @@ const MESSAGE_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for a response. A packet that is lost when an address moves is retransmitted within a second.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Opens `--count` sessions, says how many are open, keeps them for `--seconds` and prints a line for each.
+/// Opens `--count` sessions, prints how many opened, keeps them for `--seconds` and prints a line for each.
 pub fn websocket(arguments: &Arguments<'_>) -> Result<(), String> {
     let target = parse_address(arguments.first()?.to_string())?;
     let host = arguments.value("--host").unwrap_or("localhost");

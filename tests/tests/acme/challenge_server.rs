@@ -1,4 +1,4 @@
-//! Stands in for a gateway. Answers the ACME server's challenges with the data that a gateway would receive.
+//! Stands in for a gateway. Serves the ACME server's challenges with the data that a gateway would receive.
 //! Supports HTTP (http-01, RFC 8555, 8.3) and TLS (tls-alpn-01, RFC 8737).
 
 use std::net::SocketAddr;
@@ -23,17 +23,17 @@ impl ChallengeResponses {
         ChallengeResponses(desired)
     }
 
-    fn find(&self, is_meant: impl Fn(&str, &str) -> bool) -> Option<String> {
+    fn find(&self, predicate: impl Fn(&str, &str) -> bool) -> Option<String> {
         let items = self.0.borrow().assignments.clone();
         // Names that begin with `bad` do not lead to the swarm.
         let challenges = items.challenges.values();
         let mut challenges = challenges.filter(|challenge| !challenge.domain.starts_with("bad"));
-        let found = challenges.find(|challenge| is_meant(&challenge.domain, &challenge.authorization));
+        let found = challenges.find(|challenge| predicate(&challenge.domain, &challenge.authorization));
         found.map(|challenge| challenge.authorization.clone())
     }
 }
 
-pub async fn serve_http(address: SocketAddr, answers: ChallengeResponses) {
+pub async fn serve_http(address: SocketAddr, responses: ChallengeResponses) {
     let listener = TcpListener::bind(address).await.unwrap();
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -44,7 +44,7 @@ pub async fn serve_http(address: SocketAddr, answers: ChallengeResponses) {
             .strip_prefix("GET /.well-known/acme-challenge/")
             .and_then(|rest| rest.split(' ').next());
         let response =
-            token.and_then(|token| answers.find(|_, response| response.split('.').next() == Some(token)));
+            token.and_then(|token| responses.find(|_, response| response.split('.').next() == Some(token)));
         let text = match response {
             Some(response) => format!(
                 "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{response}",
@@ -56,13 +56,13 @@ pub async fn serve_http(address: SocketAddr, answers: ChallengeResponses) {
     }
 }
 
-pub async fn serve_tls(address: SocketAddr, answers: ChallengeResponses) {
+pub async fn serve_tls(address: SocketAddr, responses: ChallengeResponses) {
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth();
-    let mut config = config.with_cert_resolver(Arc::new(answers));
+    let mut config = config.with_cert_resolver(Arc::new(responses));
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
     let config = Arc::new(config);
     let listener = TcpListener::bind(address).await.unwrap();

@@ -35,12 +35,12 @@ pub struct Fixture {
     acme: Option<AcmeServer>,
     node_id: String,
     manager: watch::Sender<Option<Arc<Manager>>>,
-    told: watch::Receiver<DesiredState>,
+    desired: watch::Receiver<DesiredState>,
     held: watch::Sender<bool>,
     http: JoinHandle<()>,
     leader: JoinHandle<()>,
     _running: RunningManager,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Fixture {
@@ -55,22 +55,22 @@ impl Fixture {
     }
 
     async fn start_with(address: Ipv4Addr, wildcards: Option<&str>) -> Fixture {
-        let place = AcmeEndpoints {
+        let endpoints = AcmeEndpoints {
             address,
             names_lead_to: address,
             http: HTTP,
             https: HTTPS,
         };
         let acme = match wildcards {
-            Some(_) => AcmeServer::start_with_bind(place, |program| Command::new(program)).unwrap(),
-            None => AcmeServer::start(place, |program| Command::new(program)).unwrap(),
+            Some(_) => AcmeServer::start_with_bind(endpoints, |program| Command::new(program)).unwrap(),
+            None => AcmeServer::start(endpoints, |program| Command::new(program)).unwrap(),
         };
         let dir = tempfile::tempdir().unwrap();
         let listen = TcpListener::bind((address, 0)).unwrap().local_addr().unwrap();
         let (running, identity) = init(dir.path(), listen, &listen.to_string(), params(listen))
             .await
             .unwrap();
-        let (told, hears) = watch::channel(DesiredState::default());
+        let (desired_tx, desired_rx) = watch::channel(DesiredState::default());
         let held = watch::Sender::new(false);
         let credentials = Credentials {
             identity: watch::channel(identity.clone()).1,
@@ -82,10 +82,10 @@ impl Fixture {
             .1,
             clock: Clock::default(),
         };
-        tokio::spawn(node(credentials, listen, told, held.subscribe()));
-        let answers = ChallengeResponses::new(hears.clone());
-        let http = tokio::spawn(serve_http((address, HTTP).into(), answers.clone()));
-        tokio::spawn(serve_tls((address, HTTPS).into(), answers));
+        tokio::spawn(node(credentials, listen, desired_tx, held.subscribe()));
+        let responses = ChallengeResponses::new(desired_rx.clone());
+        let http = tokio::spawn(serve_http((address, HTTP).into(), responses.clone()));
+        tokio::spawn(serve_tls((address, HTTPS).into(), responses));
         let manager = watch::Sender::new(Some(Arc::new(running.manager.clone())));
         let clock = Clock::default();
         let roots = acme.roots().to_string();
@@ -96,11 +96,11 @@ impl Fixture {
             acme: Some(acme),
             node_id: identity.node_id,
             manager,
-            told: hears,
+            desired: desired_rx,
             held,
             http,
             _running: running,
-            _folder: dir,
+            _dir: dir,
         };
         fixture.payload(PayloadKind::Config, "roots", &roots, &[]).await;
         fixture
@@ -213,10 +213,10 @@ impl Fixture {
         certificates(state, self.clock.now_s()).certificates
     }
 
-    pub async fn until(&self, what: &str, is_so: impl Fn(&ClusterState) -> bool) {
+    pub async fn until(&self, what: &str, condition: impl Fn(&ClusterState) -> bool) {
         let manager = self.manager.borrow().clone().unwrap();
         let mut state = manager.state();
-        let reached = timeout(TIMEOUT, state.wait_for(|state| is_so(state))).await;
+        let reached = timeout(TIMEOUT, state.wait_for(|state| condition(state))).await;
         if reached.is_err() {
             panic!(
                 "not in time: {what}. {:#?}\n{}",
@@ -228,9 +228,9 @@ impl Fixture {
 
     /// Waits until the gateway has `count` certificates, and returns their names.
     pub async fn certificates(&self, count: usize) -> Vec<String> {
-        let mut told = self.told.clone();
+        let mut desired_rx = self.desired.clone();
         let has_all = |desired: &DesiredState| desired.assignments.certificates.len() == count;
-        let Ok(desired) = timeout(TIMEOUT, told.wait_for(has_all)).await else {
+        let Ok(desired) = timeout(TIMEOUT, desired_rx.wait_for(has_all)).await else {
             panic!(
                 "no {count} certificates: {:#?}\n{}",
                 self.rows(&self.state()),
@@ -303,7 +303,7 @@ fn running(desired: &DesiredState) -> Vec<TaskReport> {
 async fn node(
     credentials: Credentials,
     listen: SocketAddr,
-    told: watch::Sender<DesiredState>,
+    desired_tx: watch::Sender<DesiredState>,
     mut held: watch::Receiver<bool>,
 ) {
     let hello = NodeStatus {
@@ -320,9 +320,9 @@ async fn node(
         tokio::select! {
             event = handle.events.recv() => match event {
                 Some(SessionEvent::Assignments(message)) => {
-                    let desired = told.borrow().apply(&message).unwrap();
+                    let desired = desired_tx.borrow().apply(&message).unwrap();
                     let reports = running(&desired);
-                    told.send_replace(desired);
+                    desired_tx.send_replace(desired);
                     if !reports.is_empty() {
                         handle.sender.send(NodeMessage::Report(reports)).await.unwrap();
                     }
@@ -333,7 +333,7 @@ async fn node(
             changed = held.changed() => if changed.is_err() { return },
         }
         if !*held.borrow_and_update() {
-            let index = told.borrow().index;
+            let index = desired_tx.borrow().index;
             handle.sender.send(NodeMessage::Applied(index)).await.unwrap();
         }
     }

@@ -26,7 +26,7 @@ const HTTPS: &str = "traefik.http.routers.web.tls";
 const RULE: &str = "traefik.http.routers.web.rule";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_get_the_certificates_that_their_routers_want() {
+async fn certificates_are_issued_for_routers() {
     let fixture = Fixture::start(1).await;
     fixture
         .serve(
@@ -83,14 +83,14 @@ async fn services_get_the_certificates_that_their_routers_want() {
 
 /// The gateway receives the challenge response late, and the leader dies meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_goes_on_with_the_same_order() {
-    let mut stage = Fixture::start(2).await;
-    stage
+async fn new_leader_resumes_the_order() {
+    let mut fixture = Fixture::start(2).await;
+    fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    stage.hold(true);
-    stage
-        .until("there is an answer", |state| {
+    fixture.hold(true);
+    fixture
+        .until("there is a response", |state| {
             state
                 .configs
                 .values()
@@ -99,29 +99,33 @@ async fn the_next_leader_goes_on_with_the_same_order() {
         .await;
     // This is long enough for a leader that does not wait for gateways.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    stage.change_leader();
+    fixture.change_leader();
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(!stage.log().contains("Attempting to validate"), "{}", stage.log());
-    stage.hold(false);
+    assert!(
+        !fixture.log().contains("Attempting to validate"),
+        "{}",
+        fixture.log()
+    );
+    fixture.hold(false);
     // The leader dies again after the server has validated the challenge, and again after it has issued the
     // certificate.
     for line in ["Attempting to validate", "Issued certificate"] {
         let logged = async {
-            while !stage.log().contains(line) {
+            while !fixture.log().contains(line) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
         let logged = tokio::time::timeout(Duration::from_secs(60), logged).await;
-        assert!(logged.is_ok(), "no {line:?}: {}", stage.log());
-        stage.change_leader();
+        assert!(logged.is_ok(), "no {line:?}: {}", fixture.log());
+        fixture.change_leader();
     }
-    stage.certificates(1).await;
-    assert_eq!(stage.orders(), 1, "{}", stage.log());
+    fixture.certificates(1).await;
+    assert_eq!(fixture.orders(), 1, "{}", fixture.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_that_fails_keeps_no_other_from_its_certificate() {
-    let stage = Fixture::start(6).await;
+async fn failing_domain_does_not_block_others() {
+    let fixture = Fixture::start(6).await;
     let greedy = [
         ("traefik.http.routers.greedy.rule", "Host(`own.example.com`)"),
         ("traefik.http.routers.greedy.tls.domains[0].main", "a.example.com"),
@@ -130,57 +134,57 @@ async fn a_name_that_fails_keeps_no_other_from_its_certificate() {
             "bad.example.com,own.example.com",
         ),
     ];
-    stage
+    fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    stage.serve("greedy", &greedy).await;
+    fixture.serve("greedy", &greedy).await;
     let names = |pems: Vec<String>| -> Vec<String> {
         let names = pems.iter().map(|pem| title(&read(pem.as_bytes()).unwrap().names));
         names.collect()
     };
-    assert_eq!(names(stage.certificates(1).await), ["a.example.com"]);
+    assert_eq!(names(fixture.certificates(1).await), ["a.example.com"]);
     let failed = |state: &ClusterState| -> Vec<String> {
-        let rows = stage.rows(state).into_iter();
+        let rows = fixture.rows(state).into_iter();
         rows.filter(|row| row.state == "failed")
             .map(|row| row.title)
             .collect()
     };
-    stage
+    fixture
         .until("the order has failed", |state| !failed(state).is_empty())
         .await;
-    stage.clock.set_ahead(61_000_000_000);
-    stage.serve("other", &[]).await;
+    fixture.clock.set_ahead(61_000_000_000);
+    fixture.serve("other", &[]).await;
     assert_eq!(
-        names(stage.certificates(2).await),
+        names(fixture.certificates(2).await),
         ["a.example.com", "own.example.com"]
     );
-    assert_eq!(failed(&stage.state()), ["bad.example.com"]);
+    assert_eq!(failed(&fixture.state()), ["bad.example.com"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_is_told_and_the_next_try_takes_the_other_port() {
-    let stage = Fixture::start(3).await;
-    stage.close_http();
-    stage
+async fn failure_is_reported_and_retried_on_the_other_port() {
+    let fixture = Fixture::start(3).await;
+    fixture.close_http();
+    fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
     let failed = |rows: Vec<CertificateRow>| rows.into_iter().find(|row| row.state == "failed");
-    stage
+    fixture
         .until("the order has failed", |state| {
-            failed(stage.rows(state)).is_some()
+            failed(fixture.rows(state)).is_some()
         })
         .await;
-    let row = failed(stage.rows(&stage.state())).unwrap();
+    let row = failed(fixture.rows(&fixture.state())).unwrap();
     assert!(row.error.contains("connection refused"), "{row:?}");
     assert!(row.next.is_some());
-    stage.clock.set_ahead(61_000_000_000);
-    stage.serve("other", &[]).await;
-    stage.certificates(1).await;
-    assert_eq!(stage.orders(), 2);
+    fixture.clock.set_ahead(61_000_000_000);
+    fixture.serve("other", &[]).await;
+    fixture.certificates(1).await;
+    assert_eq!(fixture.orders(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_cannot_be_reached_is_named() {
+async fn unreachable_server_is_reported() {
     let mut fixture = Fixture::start(5).await;
     fixture.stop_server();
     fixture

@@ -1,5 +1,5 @@
 //! Tests renewal times (ARI, RFC 9773). Debian's `pebble` does not support ARI yet, so the test uses the
-//! answer from the RFC.
+//! response from the RFC.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -23,7 +23,7 @@ const RESPONSE: &str = r#"{
 const CERTIFICATE: &str = "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE";
 
 #[tokio::test]
-async fn the_server_says_when_to_renew() {
+async fn renewal_follows_the_server_window() {
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(["127.0.0.1".to_string()])
         .unwrap()

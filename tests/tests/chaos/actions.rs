@@ -21,14 +21,14 @@ pub fn play(world: &mut World) -> Result<()> {
     let outside = world.with(&[Outside]);
     let workers = world.with(&[Worker]);
     // One manager stays.
-    let going = &managers[1..][..world.below(managers.len())];
+    let leaving = &managers[1..][..world.below(managers.len())];
     match world.below(14) {
         0..=4 if !outside.is_empty() => join(world, outside[0], managers[0]),
         0..=6 if !workers.is_empty() => change_roles(world, "promote", &workers, managers[0]),
-        0..=2 | 7 if !going.is_empty() => leave(world, going),
-        3 | 4 | 8 if !going.is_empty() => {
-            let asked = managers[world.below(managers.len())];
-            change_roles(world, "demote", going, asked)
+        0..=2 | 7 if !leaving.is_empty() => leave(world, leaving),
+        3 | 4 | 8 if !leaving.is_empty() => {
+            let via = managers[world.below(managers.len())];
+            change_roles(world, "demote", leaving, via)
         }
         9 | 10 => readdress(world),
         11 => restore(world, &managers, &workers),
@@ -42,12 +42,12 @@ fn sh(node: &Node, script: &str) -> Result<()> {
 
 /// Makes the link of one node slow and lossy, and restores all other links.
 fn degrade_one_link(world: &mut World) -> Result<()> {
-    let spoiled = world.below(world.roles.len());
+    let victim = world.below(world.roles.len());
     let mbit = [8, 20, 100][world.below(3)];
     let loss = world.below(3);
-    println!("    {}: {mbit} Mbit/s, {loss} % loss", world.node(spoiled).name());
+    println!("    {}: {mbit} Mbit/s, {loss} % loss", world.node(victim).name());
     for (at, node) in world.cluster.nodes.iter().enumerate() {
-        let (mbit, loss) = if at == spoiled { (mbit, loss) } else { (1000, 0) };
+        let (mbit, loss) = if at == victim { (mbit, loss) } else { (1000, 0) };
         let script = format!(
             "tc qdisc replace dev eth0 root tbf rate {mbit}mbit burst 128kb latency 100ms
              nft 'add table inet loss; add chain inet loss in {{ type filter hook input priority -300; }}; flush chain inet loss in'
@@ -96,9 +96,9 @@ fn attempt(node: &Node, arguments: &[&str]) -> Result<()> {
 fn join(world: &mut World, joining: usize, manager: usize) -> Result<()> {
     let role = ["manager", "manager", "worker"][world.below(3)];
     let node = world.node(joining);
-    let asked = world.node(manager);
-    println!("    {} joins as a {role} at {}", node.name(), asked.name());
-    let token = asked.docker_ok(&["swarm", "join-token", "--quiet", role])?;
+    let via = world.node(manager);
+    println!("    {} joins as a {role} at {}", node.name(), via.name());
+    let token = via.docker_ok(&["swarm", "join-token", "--quiet", role])?;
     let address = world.addresses[manager].to_string();
     disturbed(world, &[], || {
         attempt(node, &["swarm", "join", "--token", &token, &address])
@@ -106,14 +106,14 @@ fn join(world: &mut World, joining: usize, manager: usize) -> Result<()> {
 }
 
 fn change_roles(world: &mut World, verb: &str, nodes: &[usize], manager: usize) -> Result<()> {
-    let asked = world.node(manager);
-    println!("    {}: {verb} {:?}", asked.name(), names(world, nodes));
+    let via = world.node(manager);
+    println!("    {}: {verb} {:?}", via.name(), names(world, nodes));
     let ids: Vec<String> = nodes.iter().map(|at| world.id(*at)).collect::<Result<_>>()?;
     let arguments: Vec<&str> = ["node", verb]
         .into_iter()
         .chain(ids.iter().map(String::as_str))
         .collect();
-    disturbed(world, &[], || attempt(asked, &arguments))
+    disturbed(world, &[], || attempt(via, &arguments))
 }
 
 fn names<'a>(world: &World<'a>, nodes: &[usize]) -> Vec<&'a str> {
@@ -133,10 +133,10 @@ fn leave_together(nodes: &[&Node]) -> Result<()> {
     })
 }
 
-fn leave(world: &mut World, going: &[usize]) -> Result<()> {
-    println!("    {:?} leave", names(world, going));
-    let nodes: Vec<&Node> = going.iter().map(|at| world.node(*at)).collect();
-    disturbed(world, going, || leave_together(&nodes))
+fn leave(world: &mut World, leaving: &[usize]) -> Result<()> {
+    println!("    {:?} leave", names(world, leaving));
+    let nodes: Vec<&Node> = leaving.iter().map(|at| world.node(*at)).collect();
+    disturbed(world, leaving, || leave_together(&nodes))
 }
 
 /// One manager dies with its cable pulled. A majority must go on meanwhile.

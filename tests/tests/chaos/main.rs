@@ -34,17 +34,17 @@ fn main() -> Result<()> {
     println!("SKEP_CHAOS_SEED={seed}, logs in {}", cluster.logs().display());
     swarm::form_with_managers(&cluster, 3)?;
     let mut world = World::new(&cluster, seed)?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut round = 0;
-    while begin.elapsed() < Duration::from_secs(minutes * 60) {
+    while start.elapsed() < Duration::from_secs(minutes * 60) {
         round += 1;
-        println!("round {round} after {:.0?}: {:?}", begin.elapsed(), world.roles);
+        println!("round {round} after {:.0?}: {:?}", start.elapsed(), world.roles);
         let played = actions::play(&mut world).and_then(|()| world.settle());
         played
             .and_then(|()| world.write())
             .with_context(|| format!("round {round} of SKEP_CHAOS_SEED={seed}"))?;
         std::thread::sleep(ROUND_DELAY);
     }
-    println!("{round} rounds in {:.0?}", begin.elapsed());
+    println!("{round} rounds in {:.0?}", start.elapsed());
     Ok(())
 }

@@ -67,8 +67,8 @@ impl<'a> World<'a> {
         let mut found = Vec::new();
         for at in 0..self.roles.len() {
             if roles.contains(&self.roles[at]) {
-                let place = self.below(found.len() + 1);
-                found.insert(place, at);
+                let index = self.below(found.len() + 1);
+                found.insert(index, at);
             }
         }
         found
@@ -95,12 +95,12 @@ impl<'a> World<'a> {
             "{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}} {{.Swarm.NodeID}} {{.Swarm.Error}}";
         let mut nodes = Vec::new();
         for node in &self.cluster.nodes {
-            let said = node.docker_ok(&["info", "--format", format])?;
-            nodes.push(match said.split_whitespace().collect::<Vec<_>>()[..] {
+            let output = node.docker_ok(&["info", "--format", format])?;
+            nodes.push(match output.split_whitespace().collect::<Vec<_>>()[..] {
                 ["inactive", ..] => (Role::Outside, String::new()),
                 ["active", "false", id] => (Role::Worker, id.to_string()),
                 ["active", "true", id] => (Role::Manager, id.to_string()),
-                _ => bail!("{} says: {said}", node.name()),
+                _ => bail!("{} says: {output}", node.name()),
             });
         }
         let first = nodes.iter().position(|(role, _)| *role == Role::Manager);

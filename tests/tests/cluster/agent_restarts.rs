@@ -15,21 +15,15 @@ use skep_tests::{Cluster, Node, Session, SessionKind, swarm, until};
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
+    ("sessions_survive_agent_restarts", sessions_survive_agent_restarts),
+    ("sessions_survive_killed_agents", sessions_survive_killed_agents),
     (
-        "sessions_outlive_agents_that_are_restarted",
-        sessions_outlive_agents_that_are_restarted,
+        "only_task_gets_connections_while_its_agent_is_down",
+        only_task_gets_connections_while_its_agent_is_down,
     ),
     (
-        "sessions_outlive_agents_that_are_killed_and_stay_away",
-        sessions_outlive_agents_that_are_killed_and_stay_away,
-    ),
-    (
-        "the_only_task_gets_connections_while_its_agent_is_away",
-        the_only_task_gets_connections_while_its_agent_is_away,
-    ),
-    (
-        "sessions_outlive_a_change_to_clsact_and_back",
-        sessions_outlive_a_change_to_clsact_and_back,
+        "sessions_survive_switch_to_clsact_and_back",
+        sessions_survive_switch_to_clsact_and_back,
     ),
 ];
 
@@ -108,9 +102,9 @@ fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, u64) {
         let watchdog = scope.spawn(move || {
             let mut longest = Duration::ZERO;
             loop {
-                let begin = Instant::now();
+                let start = Instant::now();
                 let result = stopped.recv_timeout(Duration::from_millis(10));
-                longest = longest.max(begin.elapsed());
+                longest = longest.max(start.elapsed());
                 if result != Err(RecvTimeoutError::Timeout) {
                     return longest;
                 }
@@ -134,8 +128,8 @@ fn has_short_gaps(limit_ms: u64, changes: impl FnOnce() -> Result<Vec<u64>>) -> 
     Ok(())
 }
 
-fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
-    // An agent that starts slowly looks like this, too: its probe port is open, and nothing answers there.
+fn sessions_survive_agent_restarts(cluster: &Cluster) -> Result<()> {
+    // An agent that starts slowly looks like this, too: its probe port is open, and nothing responds there.
     let pause = || cluster.node(2).pause_agent(Duration::from_secs(2));
     has_short_gaps(MAX_GAP_MS, || {
         Ok(vec![
@@ -147,7 +141,7 @@ fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
 }
 
 /// The agents stay down for longer than the other nodes need to detect a dead node.
-fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> Result<()> {
+fn sessions_survive_killed_agents(cluster: &Cluster) -> Result<()> {
     let kill = |node: &Node| {
         under_sessions(cluster, &format!("agent of {} killed", node.name()), || {
             node.stop_agent(Signal::SIGKILL)?;
@@ -158,7 +152,7 @@ fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> R
     has_short_gaps(MAX_GAP_MS, || cluster.nodes[..2].iter().map(kill).collect())
 }
 
-fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> Result<()> {
+fn only_task_gets_connections_while_its_agent_is_down(cluster: &Cluster) -> Result<()> {
     let entry = cluster.node(1);
     let away = cluster.node(2);
     let options = [
@@ -174,7 +168,7 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
     let inside = tasks.iter().find(|task| task.node == 1);
     let inside = &inside.context("no task on node1")?.name;
     let url = format!("http://{}:8097/", entry.address());
-    until("the task answers", DEFAULT_TIMEOUT, || {
+    until("the task responds", DEFAULT_TIMEOUT, || {
         Ok(cluster
             .client
             .get(&url, 1)?
@@ -186,7 +180,7 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
     let timeout = Duration::from_secs(5);
     let outside = cluster.client.start_get(&url, 100_000, pause, timeout)?;
     away.stop_agent(Signal::SIGTERM)?;
-    let asked = until("node2 is avoided", DEFAULT_TIMEOUT, || {
+    let avoided = until("node2 is avoided", DEFAULT_TIMEOUT, || {
         Ok((swarm::resolve(entry, inside, "tasks.web")?.len() < tasks.len()).then_some(()))
     })
     .and_then(|_| swarm::responding_hosts(entry, inside, "http://only/", 5))
@@ -204,10 +198,10 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
         replies.len(),
         failed.first()
     );
-    asked.map(drop)
+    avoided.map(drop)
 }
 
-fn sessions_outlive_a_change_to_clsact_and_back(cluster: &Cluster) -> Result<()> {
+fn sessions_survive_switch_to_clsact_and_back(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(2);
     let restart = |options: &[&str]| {
         let gap = under_sessions(cluster, &format!("node2 restarted with {options:?}"), || {

@@ -21,18 +21,15 @@ use super::DEFAULT_TIMEOUT;
 use collector::AlertCollector;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    (
-        "alerts_are_silent_while_all_is_well",
-        alerts_are_silent_while_all_is_well,
-    ),
-    ("each_alert_has_its_cause", each_alert_has_its_cause),
+    ("healthy_swarm_fires_no_alerts", healthy_swarm_fires_no_alerts),
+    ("each_alert_fires_on_its_fault", each_alert_fires_on_its_fault),
 ];
 
 /// The size of the disk that is filled. The gateway's program is on it, too.
 const DISK_SIZE_MB: usize = 512;
 const ADDRESS: &str = "192.168.50.100";
 
-fn alerts_are_silent_while_all_is_well(_: &Cluster) -> Result<()> {
+fn healthy_swarm_fires_no_alerts(_: &Cluster) -> Result<()> {
     let cases = workspace().join("tests/tests/cluster/alert_rules/quiet.yml");
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["test", "rules"]).arg(cases);
@@ -64,7 +61,7 @@ fn assign_roles(cluster: &Cluster) -> Result<Roles<'_>> {
     Ok(Roles { first, full, cut })
 }
 
-fn each_alert_has_its_cause(cluster: &Cluster) -> Result<()> {
+fn each_alert_fires_on_its_fault(cluster: &Cluster) -> Result<()> {
     let parts = assign_roles(cluster)?;
     let first = parts.first;
     first.skep(&["metrics", "on"])?;
@@ -93,7 +90,7 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
     faults::move_address(parts)?;
     faults::cut_off(parts)?;
     let filled = faults::fill_slowly(full)?;
-    let packets = faults::packets_for_nobody(cluster, first)?;
+    let packets = faults::send_dropped_packets(cluster, first)?;
     faults::fake_host_load(first)?;
     faults::bad_services(first)?;
     faults::certificate(cluster, first)?;
@@ -126,9 +123,9 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
                 "the update of service undone failed and was rolled back",
                 "the last run of service broken failed",
                 "the certificate for short.example.com expires in 2 days",
-                "2 of 3 managers answer",
+                "2 of 3 managers are reachable",
                 &format!("node {cut} is down"),
-                &format!("node {full} says: the Docker Engine of this node does not answer"),
+                &format!("node {full} reports: the Docker Engine of this node does not respond"),
                 &format!("the disk of /var/lib/skep on node {full} is nearly full"),
             ],
         )

@@ -12,8 +12,8 @@ use skep_tests::{Cluster, Node, Webhook, swarm, until};
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[(
-    "what_is_wrong_is_told_once_and_its_end_too",
-    what_is_wrong_is_told_once_and_its_end_too,
+    "alert_is_sent_once_on_firing_and_on_resolution",
+    alert_is_sent_once_on_firing_and_on_resolution,
 )];
 
 const SECRET: &str = "T0PS3CR3T";
@@ -33,17 +33,17 @@ fn received_alerts(webhook: &Webhook) -> Vec<String> {
 
 fn wait_for(webhook: &Webhook, wanted: &str) -> Result<()> {
     let (_, took) = until(wanted, DEFAULT_TIMEOUT, || {
-        let told = received_alerts(webhook);
-        let found = told.iter().filter(|text| text.starts_with(wanted)).count();
-        ensure!(found <= 1, "it was sent twice: {told:?}");
-        ensure!(found == 1, "{told:?}");
+        let received = received_alerts(webhook);
+        let found = received.iter().filter(|text| text.starts_with(wanted)).count();
+        ensure!(found <= 1, "it was sent twice: {received:?}");
+        ensure!(found == 1, "{received:?}");
         Ok(Some(()))
     })?;
     println!("    after {took:.1?}: {wanted}");
     Ok(())
 }
 
-fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
+fn alert_is_sent_once_on_firing_and_on_resolution(cluster: &Cluster) -> Result<()> {
     let webhook = Webhook::start(&cluster.client)?;
     let first = cluster.node(1);
     let second = cluster.node(2);
@@ -59,8 +59,11 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
         "3s",
     ])?;
     for node in &cluster.nodes {
-        let answer = node.skep(&["alert", "test"])?;
-        ensure!(answer.contains(r"answered 200: ok, ... \u001b[2J"), "{answer}");
+        let response = node.skep(&["alert", "test"])?;
+        ensure!(
+            response.contains(r"returned 200: ok, ... \u001b[2J"),
+            "{response}"
+        );
     }
     let taken = webhook.received();
     let text = taken.last().and_then(|message| message["text"].as_str());
@@ -76,10 +79,10 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     first.docker_ok(&[&["service", "create", "--name", "stuck"], &nowhere[..]].concat())?;
     swarm::wait_for_finding(second, "alerts", DEFAULT_TIMEOUT)?;
     webhook.set_status(200);
-    let begun = "firing service stuck runs 0 of 1 tasks";
-    wait_for(&webhook, begun)?;
-    shows_it(second)?;
-    all_places_agree(second, &webhook)?;
+    let firing = "firing service stuck runs 0 of 1 tasks";
+    wait_for(&webhook, firing)?;
+    check_alert_ls(second)?;
+    check_all_views_agree(second, &webhook)?;
 
     let leader = swarm::nodes(second)?;
     let leader = leader.iter().find(|[_, _, role]| role == "Leader");
@@ -95,7 +98,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     leader.start_agent()?;
     swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
     ended?;
-    wait_for(&webhook, begun)?;
+    wait_for(&webhook, firing)?;
 
     is_secret(cluster)?;
     second.skep(&["alert", "off"])?;
@@ -104,7 +107,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn shows_it(node: &Node) -> Result<()> {
+fn check_alert_ls(node: &Node) -> Result<()> {
     let (_, _) = until("skep alert ls", DEFAULT_TIMEOUT, || {
         let text = node.skep(&["alert", "ls", "--output", "json"])?;
         let shown: Value = serde_json::from_str(&text)?;
@@ -121,7 +124,7 @@ fn shows_it(node: &Node) -> Result<()> {
 
 /// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have
 /// its name.
-fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
+fn check_all_views_agree(node: &Node, webhook: &Webhook) -> Result<()> {
     let taken = webhook.received();
     let alerts = taken.iter().filter_map(|message| message["alerts"].as_array());
     let alert = alerts.flatten().find(|alert| {
@@ -161,7 +164,7 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
     ];
     node.skep(&["metrics", "on"])?;
     let agreed = until("the same words in all places", DEFAULT_TIMEOUT, || {
-        for (place, shown) in [
+        for (source, shown) in [
             ("status", node.skep(&["status", "--all"])?),
             ("doctor", node.skep_output(&["doctor"])?.stdout),
             ("explain", node.skep(&["explain", "stuck"])?),
@@ -169,7 +172,7 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
         ] {
             ensure!(
                 shown.contains(text) && shown.contains(remedy),
-                "{place} lacks {alert}: {shown}"
+                "{source} lacks {alert}: {shown}"
             );
         }
         let metrics = curl(&["http://127.0.0.1:7946/metrics/swarm"])?;

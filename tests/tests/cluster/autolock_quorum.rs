@@ -11,10 +11,7 @@ use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[(
-    "a_swarm_is_locked_and_goes_on_alone",
-    a_swarm_is_locked_and_goes_on_alone,
-)];
+pub const TESTS: &[Test<()>] = &[("autolock_and_force_new_cluster", autolock_and_force_new_cluster)];
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 
@@ -37,7 +34,7 @@ fn unlock(node: &Node, key: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
+fn autolock_and_force_new_cluster(_: &()) -> Result<()> {
     let cluster = Cluster::builder("lone").nodes(2).build()?;
     let pools = [
         "--default-addr-pool",
@@ -60,8 +57,8 @@ fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
     ])?;
     swarm::wait_for_replicas(one, "web", "1/1", DEFAULT_TIMEOUT)?;
     is_locked_and_unlocked(one)?;
-    goes_on_alone(one, two)?;
-    goes_back_to_what_it_had(one, two)?;
+    force_new_cluster(one, two)?;
+    restore_retained_store(one, two)?;
     super::recovery::run(&cluster)
 }
 
@@ -130,7 +127,7 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
+fn force_new_cluster(one: &Node, two: &Node) -> Result<()> {
     let error = two.docker(&["swarm", "init", "--force-new-cluster"])?.refused()?;
     ensure!(error.contains("the swarm works"), "{error}");
     two.kill()?;
@@ -174,7 +171,7 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
         ensure!(managers == 2, "{rows:?}");
         Ok(Some(()))
     })?;
-    leaves_while_nobody_leads(one, two)?;
+    leave_without_leader(one, two)?;
     let row = [two.name(), "Down", "Unreachable"].map(ToString::to_string);
     until(
         "the one that left as down and unreachable",
@@ -192,22 +189,22 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
 
 /// A manager that leaves waits for the next leader. Without its vote the other manager would never lead
 /// again.
-fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
+fn leave_without_leader(one: &Node, two: &Node) -> Result<()> {
     one.stop_agent(Signal::SIGKILL)?;
-    let says = |text: &str| {
+    let mentions = |text: &str| {
         until(text, DEFAULT_TIMEOUT, || {
             let error = two.docker_ok(&["info", "--format", "{{.Swarm.Error}}"])?;
             ensure!(error.contains(text), "{error}");
             Ok(Some(()))
         })
     };
-    says("does not have a leader")?;
+    mentions("does not have a leader")?;
     let mut leave = two.docker_command(&["swarm", "leave", "--force"]);
     let mut leaving = leave
         .stdout(Stdio::null())
         .spawn()
         .context("start docker swarm leave")?;
-    let back = says("is leaving its swarm").and_then(|_| one.start_agent());
+    let back = mentions("is leaving its swarm").and_then(|_| one.start_agent());
     let left = leaving.wait().context("wait for docker swarm leave")?;
     back?;
     ensure!(left.success(), "docker swarm leave: {left}");
@@ -215,7 +212,7 @@ fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
 }
 
 /// The swarm continues without its first manager, which then restores its retained store.
-fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
+fn restore_retained_store(one: &Node, two: &Node) -> Result<()> {
     let token = one.docker_ok(&["swarm", "join-token", "--quiet", "manager"])?;
     let address = format!("{}:2377", one.address());
     two.docker_ok(&["swarm", "join", "--token", token.trim(), &address])?;

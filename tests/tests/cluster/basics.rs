@@ -1,5 +1,5 @@
 //! Tests the basics. Three managers form a swarm, and a service's tasks are spread over the nodes. Every node
-//! must answer on the published port, and DNS names and virtual IPs must reach all tasks. Removing the
+//! must respond on the published port, and DNS names and virtual IPs must reach all tasks. Removing the
 //! services must leave nothing behind.
 
 use std::collections::BTreeSet;
@@ -24,10 +24,7 @@ pub const BEFORE: &[Test<Cluster>] = &[
         "the_node_itself_reaches_the_published_port",
         the_node_itself_reaches_the_published_port,
     ),
-    (
-        "names_lead_to_the_vip_and_to_the_tasks",
-        names_lead_to_the_vip_and_to_the_tasks,
-    ),
+    ("names_resolve_to_vip_and_tasks", names_resolve_to_vip_and_tasks),
     (
         "the_vip_reaches_all_tasks_from_every_node",
         the_vip_reaches_all_tasks_from_every_node,
@@ -161,7 +158,7 @@ fn the_node_itself_reaches_the_published_port(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn names_lead_to_the_vip_and_to_the_tasks(cluster: &Cluster) -> Result<()> {
+fn names_resolve_to_vip_and_tasks(cluster: &Cluster) -> Result<()> {
     let vip = swarm::virtual_ip(cluster.node(1), "web", "app")?;
     for task in swarm::containers(cluster, "web")? {
         let node = cluster.node(task.node);

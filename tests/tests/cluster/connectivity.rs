@@ -12,16 +12,16 @@ use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
-        "a_host_behind_a_closed_port_is_named_and_gets_no_tasks",
-        a_host_behind_a_closed_port_is_named_and_gets_no_tasks,
+        "host_behind_closed_port_is_reported_and_gets_no_tasks",
+        host_behind_closed_port_is_reported_and_gets_no_tasks,
     ),
     (
-        "a_subnet_that_a_host_uses_for_itself_is_named",
-        a_subnet_that_a_host_uses_for_itself_is_named,
+        "subnet_conflict_with_host_is_reported",
+        subnet_conflict_with_host_is_reported,
     ),
     (
-        "skep_test_network_tries_everything_and_leaves_nothing",
-        skep_test_network_tries_everything_and_leaves_nothing,
+        "skep_test_network_runs_all_checks_and_cleans_up",
+        skep_test_network_runs_all_checks_and_cleans_up,
     ),
 ];
 
@@ -63,7 +63,7 @@ fn wait_for_message(cluster: &Cluster, node: &Node, parts: &[&str]) -> Result<()
     Ok(())
 }
 
-fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> Result<()> {
+fn host_behind_closed_port_is_reported_and_gets_no_tasks(cluster: &Cluster) -> Result<()> {
     let first = cluster.node(1);
     let closed = cluster.node(3);
     cluster
@@ -87,9 +87,12 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
         // A manager takes the status from its own state, which may be behind that of the first node.
         until("the fault in the status", DEFAULT_TIMEOUT, || {
             let status = node.skep(&["status", "--all"])?;
-            let told = |text: &str| status.matches(text).count() == 1;
-            ensure!(told("receive UDP 4789") && told("receive UDP 7946"), "{status}");
-            ensure!(told(vxlan) && told(probes), "{}: {status}", node.name());
+            let reported = |text: &str| status.matches(text).count() == 1;
+            ensure!(
+                reported("receive UDP 4789") && reported("receive UDP 7946"),
+                "{status}"
+            );
+            ensure!(reported(vxlan) && reported(probes), "{}: {status}", node.name());
             Ok(Some(()))
         })?;
     }
@@ -156,7 +159,7 @@ fn is_avoided(cluster: &Cluster, before: &[swarm::TaskContainer]) -> Result<()> 
     swarm::remove(cluster, &["alone"])
 }
 
-fn a_subnet_that_a_host_uses_for_itself_is_named(cluster: &Cluster) -> Result<()> {
+fn subnet_conflict_with_host_is_reported(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
     let create = [
         "network",
@@ -205,7 +208,7 @@ fn inventory(cluster: &Cluster) -> Result<Vec<BTreeSet<String>>> {
     Ok(found.iter().map(lines).collect())
 }
 
-fn skep_test_network_tries_everything_and_leaves_nothing(cluster: &Cluster) -> Result<()> {
+fn skep_test_network_runs_all_checks_and_cleans_up(cluster: &Cluster) -> Result<()> {
     let before = inventory(cluster)?;
     let output = cluster.node(2).skep(&["test", "network"])?;
     for text in [

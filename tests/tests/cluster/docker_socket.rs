@@ -1,5 +1,5 @@
-//! Tests the Docker socket after `skep docker-socket take`. Skep must answer plain docker commands on that
-//! socket. While the agent is stopped, the Docker Engine must answer instead, and requests about the swarm
+//! Tests the Docker socket after `skep docker-socket take`. Skep must serve plain docker commands on that
+//! socket. While the agent is stopped, the Docker Engine must respond instead, and requests about the swarm
 //! must get an error.
 
 use std::fs;
@@ -21,11 +21,11 @@ use skep_tests::{Cluster, Node, client, swarm};
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[(
-    "plain_docker_commands_reach_skep_and_without_it_the_engine",
-    plain_docker_commands_reach_skep_and_without_it_the_engine,
+    "docker_socket_reaches_skep_and_falls_back_to_engine",
+    docker_socket_reaches_skep_and_falls_back_to_engine,
 )];
 
-fn plain_docker_commands_reach_skep_and_without_it_the_engine(cluster: &Cluster) -> Result<()> {
+fn docker_socket_reaches_skep_and_falls_back_to_engine(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
     // The node has a /run of its own, but the machine's /tmp.
     let directory = tempfile::tempdir()?;
@@ -43,9 +43,9 @@ fn plain_docker_commands_reach_skep_and_without_it_the_engine(cluster: &Cluster)
 }
 
 /// `docker events` shows the user behind the relay who reaches a task of another node.
-fn tells_who_asks(cluster: &Cluster, node: &Node, socket: &Path) -> Result<()> {
+fn check_events_name_the_user(cluster: &Cluster, node: &Node, socket: &Path) -> Result<()> {
     const USER: u32 = 1234;
-    for path in [socket, socket.parent().context("no folder")?] {
+    for path in [socket, socket.parent().context("no directory")?] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
     }
     let tasks = swarm::containers(cluster, "web")?;
@@ -77,7 +77,7 @@ fn with_and_without_the_agent(cluster: &Cluster, node: &Node, socket: &Path) -> 
         services == node.docker_ok(&["service", "ls", "--quiet"])?,
         "{services}"
     );
-    tells_who_asks(cluster, node, socket)?;
+    check_events_name_the_user(cluster, node, socket)?;
     docker(&["run", "--detach", "--name", "stays", "busybox", "sleep", "1000"])?.ok()?;
     let echo = ["exec", "stays", "sh", "-c", "echo in; exit 3"];
     let output = docker(&echo)?;

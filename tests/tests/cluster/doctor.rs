@@ -17,7 +17,7 @@ pub const TESTS: &[Test<Cluster>] = &[
         "packets_that_rp_filter_drops_are_found",
         packets_that_rp_filter_drops_are_found,
     ),
-    ("the_doctor_finds_what_is_broken", the_doctor_finds_what_is_broken),
+    ("doctor_finds_injected_faults", doctor_finds_injected_faults),
 ];
 
 /// Each entry has a fault's name in the doctor's output, the script that causes it, and the script that fixes
@@ -97,8 +97,8 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 
 /// Returns the names of the findings of `skep doctor`, and checks that the exit code matches them.
 fn names(output: &Output) -> Result<Vec<String>> {
-    let answer: Value = serde_json::from_str(&output.stdout).with_context(|| output.to_string())?;
-    let findings = answer["findings"].as_array().context("no findings")?;
+    let report: Value = serde_json::from_str(&output.stdout).with_context(|| output.to_string())?;
+    let findings = report["findings"].as_array().context("no findings")?;
     let has_error = findings.iter().any(|finding| finding["severity"] == "error");
     ensure!(output.code == i32::from(has_error), "{output}");
     let names = findings.iter().filter_map(|finding| finding["id"].as_str());
@@ -161,7 +161,7 @@ fn packets_that_rp_filter_drops_are_found(cluster: &Cluster) -> Result<()> {
 }
 
 /// On a node of its own, at first without a swarm.
-fn the_doctor_finds_what_is_broken(_: &Cluster) -> Result<()> {
+fn doctor_finds_injected_faults(_: &Cluster) -> Result<()> {
     let cluster = Cluster::builder("doctor").build()?;
     let node = cluster.node(1);
     sh(node, CLOCK)?;
@@ -175,11 +175,11 @@ fn the_doctor_finds_what_is_broken(_: &Cluster) -> Result<()> {
     expect(node, &["--pre"], &[])?;
     commands_and_capabilities(node)?;
     rules_that_nft_refuses(node)?;
-    a_network_that_does_not_come_up(node)?;
-    a_port_that_somebody_has(node)?;
-    forwarding_that_stays_off(node)?;
-    the_agents_faults(node)?;
-    dockers_faults(node)
+    network_setup_failure(node)?;
+    port_in_use(node)?;
+    ip_forward_disabled(node)?;
+    agent_faults(node)?;
+    engine_faults(node)
 }
 
 fn commands_and_capabilities(node: &Node) -> Result<()> {
@@ -212,10 +212,10 @@ mount --bind /run/nft $(command -v nft)"#;
 fn rules_that_nft_refuses(node: &Node) -> Result<()> {
     sh(node, OTHER_NFT)?;
     let found = expect(node, &["--pre"], &["nft"]);
-    let made = node.docker(&["swarm", "init", "--advertise-addr", &node.address().to_string()]);
+    let init = node.docker(&["swarm", "init", "--advertise-addr", &node.address().to_string()]);
     sh(node, "umount $(command -v nft)")?;
     found?;
-    let refused = made?.refused()?;
+    let refused = init?.refused()?;
     ensure!(
         refused.contains("unexpected tunnel in \"chain tunnel {\""),
         "{refused}"
@@ -224,7 +224,7 @@ fn rules_that_nft_refuses(node: &Node) -> Result<()> {
 }
 
 /// Every command that a user might run must show the reason.
-fn a_network_that_does_not_come_up(node: &Node) -> Result<()> {
+fn network_setup_failure(node: &Node) -> Result<()> {
     sh(node, "umount /sys/fs/bpf")?;
     node.docker_ok(&["swarm", "init", "--advertise-addr", &node.address().to_string()])?;
     node.docker_ok(&["network", "create", "--driver", "overlay", "app"])?;
@@ -277,7 +277,7 @@ fn a_network_that_does_not_come_up(node: &Node) -> Result<()> {
 }
 
 /// A plain container publishes a port before the swarm does.
-fn a_port_that_somebody_has(node: &Node) -> Result<()> {
+fn port_in_use(node: &Node) -> Result<()> {
     let taker = ["run", "--detach", "--name", "taker", "--publish", "8080:80"];
     node.engine(&[&taker[..], &["busybox", "sleep", "600"]].concat())?
         .ok()?;
@@ -295,23 +295,23 @@ fn a_port_that_somebody_has(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The agent cannot switch it on, so the user is told how to.
-fn forwarding_that_stays_off(node: &Node) -> Result<()> {
+/// The agent cannot switch it on, so the remedy explains how.
+fn ip_forward_disabled(node: &Node) -> Result<()> {
     let setting = "/proc/sys/net/ipv4/ip_forward";
     sh(
         node,
         &format!("echo 0 >/run/off; mount --bind -o ro /run/off {setting}"),
     )?;
-    let told = until("a remedy for ip_forward", DEFAULT_TIMEOUT, || {
+    let reported = until("a remedy for ip_forward", DEFAULT_TIMEOUT, || {
         let status = node.skep(&["status", "--all"])?;
         ensure!(status.contains("sysctl -w net.ipv4.ip_forward=1"), "{status}");
         Ok(Some(()))
     });
     sh(node, &format!("umount {setting}"))?;
-    told.map(drop)
+    reported.map(drop)
 }
 
-fn the_agents_faults(node: &Node) -> Result<()> {
+fn agent_faults(node: &Node) -> Result<()> {
     node.stop_agent(Signal::SIGTERM)?;
     expect(node, &[], &["agent"])?;
     sh(node, "mv /var/lib/skep/root.crt /run")?;
@@ -322,7 +322,7 @@ fn the_agents_faults(node: &Node) -> Result<()> {
     node.restart_agent()
 }
 
-fn dockers_faults(node: &Node) -> Result<()> {
+fn engine_faults(node: &Node) -> Result<()> {
     node.docker_ok(&["service", "rm", "web"])?;
     node.docker_ok(&["swarm", "leave", "--force"])?;
     sh(

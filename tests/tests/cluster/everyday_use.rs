@@ -12,17 +12,17 @@ use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
-        "an_attachable_network_takes_plain_containers",
-        an_attachable_network_takes_plain_containers,
+        "attachable_network_accepts_plain_containers",
+        attachable_network_accepts_plain_containers,
     ),
-    ("networks_do_not_meet", networks_do_not_meet),
+    ("networks_are_isolated", networks_are_isolated),
     (
-        "a_network_that_is_made_again_at_once_is_a_new_one",
-        a_network_that_is_made_again_at_once_is_a_new_one,
+        "recreated_network_is_a_new_network",
+        recreated_network_is_a_new_network,
     ),
     (
-        "containers_reach_the_outside_and_its_names",
-        containers_reach_the_outside_and_its_names,
+        "containers_have_egress_and_external_dns",
+        containers_have_egress_and_external_dns,
     ),
     (
         "streams_pass_through_to_the_engine",
@@ -40,7 +40,7 @@ pub const TESTS: &[Test<Cluster>] = &[
 /// 5 s.
 const SHORT_MONITOR: &str = "--update-monitor=1s";
 
-fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()> {
+fn attachable_network_accepts_plain_containers(cluster: &Cluster) -> Result<()> {
     let first = cluster.node(1);
     first.docker_ok(&["network", "create", "-d", "overlay", "--attachable", "tools"])?;
     first.docker_ok(&[
@@ -69,12 +69,12 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
     }
     first.wait_until_all_applied()?;
     // Each container is reached by its name, from another node.
-    let answered = swarm::responding_hosts(cluster.node(2), "tool-node2", "http://tool-node3/", 3)?;
+    let responders = swarm::responding_hosts(cluster.node(2), "tool-node2", "http://tool-node3/", 3)?;
     let expected =
         cluster
             .node(3)
             .docker_ok(&["inspect", "--format", "{{.Config.Hostname}}", "tool-node3"])?;
-    ensure!(answered == BTreeSet::from([expected]), "{answered:?}");
+    ensure!(responders == BTreeSet::from([expected]), "{responders:?}");
     for node in &cluster.nodes {
         node.docker_ok(&["rm", "-f", &format!("tool-{}", node.name())])?;
     }
@@ -85,7 +85,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
+fn networks_are_isolated(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     node.docker_ok(&["network", "create", "-d", "overlay", "other"])?;
     node.docker_ok(&[
@@ -101,11 +101,11 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
     let tasks = swarm::containers(cluster, "web")?;
     let target = swarm::resolve(cluster.node(tasks[0].node), &tasks[0].name, "tasks.web")?;
     let target = target.first().context("no address")?;
-    let stranger = swarm::containers(cluster, "stranger")?;
-    let stranger = stranger.first().context("the stranger does not run")?;
-    let home = cluster.node(stranger.node);
+    let outsider = swarm::containers(cluster, "stranger")?;
+    let outsider = outsider.first().context("the outsider does not run")?;
+    let home = cluster.node(outsider.node);
     ensure!(
-        swarm::resolve(home, &stranger.name, "web").is_err(),
+        swarm::resolve(home, &outsider.name, "web").is_err(),
         "a name of another network is seen"
     );
     let vip = swarm::virtual_ip(node, "web", "app")?;
@@ -113,7 +113,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
         let url = format!("http://{address}/");
         let output = home.docker(&[
             "exec",
-            &stranger.name,
+            &outsider.name,
             "skep-testbox",
             "get",
             &url,
@@ -123,7 +123,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
         let replies = client::replies(&output)?;
         ensure!(
             !replies[0].ok,
-            "{address} of another network answered: {replies:?}"
+            "{address} of another network responded: {replies:?}"
         );
     }
     node.docker_ok(&["service", "rm", "stranger"])?;
@@ -134,7 +134,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
 }
 
 /// The new network has the name and subnet of one whose last containers are still being removed.
-fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Result<()> {
+fn recreated_network_is_a_new_network(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     for round in 0..3 {
         let name = format!("again{round}");
@@ -169,7 +169,7 @@ fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Resul
     Ok(())
 }
 
-fn containers_reach_the_outside_and_its_names(cluster: &Cluster) -> Result<()> {
+fn containers_have_egress_and_external_dns(cluster: &Cluster) -> Result<()> {
     let outside = network::OUTSIDE_ADDRESS.to_string();
     let names = cluster
         .client

@@ -19,14 +19,11 @@ pub const TESTS: &[Test<Cluster>] = &[
         an_agent_that_restarts_adopts_its_containers,
     ),
     (
-        "a_manager_that_was_cut_off_does_not_topple_the_leader",
-        a_manager_that_was_cut_off_does_not_topple_the_leader,
+        "rejoining_manager_does_not_disrupt_the_leader",
+        rejoining_manager_does_not_disrupt_the_leader,
     ),
-    ("a_killed_node_costs_no_request", a_killed_node_costs_no_request),
-    (
-        "a_node_that_comes_back_serves_again",
-        a_node_that_comes_back_serves_again,
-    ),
+    ("killed_node_fails_no_request", killed_node_fails_no_request),
+    ("restarted_node_serves_again", restarted_node_serves_again),
 ];
 
 fn ids(cluster: &Cluster) -> Result<BTreeSet<String>> {
@@ -112,14 +109,14 @@ fn an_agent_that_restarts_adopts_its_containers(cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-fn leader(cluster: &Cluster, asked: usize) -> Result<String> {
-    let rows = swarm::nodes(cluster.node(asked))?;
+fn leader(cluster: &Cluster, observer: usize) -> Result<String> {
+    let rows = swarm::nodes(cluster.node(observer))?;
     rows.into_iter()
         .find_map(|[name, _, role]| (role == "Leader").then_some(name))
         .context("no leader")
 }
 
-fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> Result<()> {
+fn rejoining_manager_does_not_disrupt_the_leader(cluster: &Cluster) -> Result<()> {
     let before = leader(cluster, 1)?;
     let victim = cluster
         .nodes
@@ -133,14 +130,14 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
         .context("the leader")?;
     victim.cut()?;
     std::thread::sleep(Duration::from_secs(6));
-    let is_said = swarm::wait_for_finding(victim, "session", DEFAULT_TIMEOUT);
+    let reported = swarm::wait_for_finding(victim, "session", DEFAULT_TIMEOUT);
     let is_advised = until("a remedy for its own network", DEFAULT_TIMEOUT, || {
         let status = victim.skep(&["status", "--all"])?;
         ensure!(status.contains("fix the network of this node first"), "{status}");
         Ok(Some(()))
     });
     victim.heal()?;
-    is_said?;
+    reported?;
     is_advised?;
     for _ in 0..20 {
         ensure!(leader(cluster, witness.number())? == before, "the leader changed");
@@ -150,7 +147,7 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
     Ok(())
 }
 
-fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
+fn killed_node_fails_no_request(cluster: &Cluster) -> Result<()> {
     swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;
     let mut loads = Vec::new();
     for number in [1, 2] {
@@ -193,7 +190,7 @@ fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_node_that_comes_back_serves_again(cluster: &Cluster) -> Result<()> {
+fn restarted_node_serves_again(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
     node.revive()?;
     swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;

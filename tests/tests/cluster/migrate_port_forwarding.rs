@@ -15,7 +15,7 @@ use skep_tests::{Cluster, Node, Output, ServerInfo, SessionKind, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[("hosts_pass_ports_on", hosts_pass_ports_on)];
+pub const TESTS: &[Test<()>] = &[("hosts_forward_ports", hosts_forward_ports)];
 
 /// Moves from Docker Swarm to Skep during the test. Both swarms publish it from the start.
 const MIGRATING_PORT: u16 = 8080;
@@ -33,21 +33,23 @@ struct Fixture {
     cluster: Cluster,
 }
 
-fn hosts_pass_ports_on(_: &()) -> Result<()> {
+fn hosts_forward_ports(_: &()) -> Result<()> {
     let mut fixture = Fixture::build()?;
-    fixture.rules_become_a_list().context("DOCKER-USER")?;
+    fixture.plan_lists_firewall_rules().context("DOCKER-USER")?;
     fixture
-        .docker_answers_through_skep()
+        .skep_host_forwards_to_docker()
         .context("from Skep to Docker Swarm")?;
     fixture.a_dead_host_is_skipped().context("a dead host")?;
     fixture.the_port_moves().context("the change of sides")?;
     fixture
-        .skep_answers_through_docker()
+        .docker_host_forwards_to_skep()
         .context("from Docker Swarm to Skep")?;
     fixture
-        .strangers_stay_out()
+        .blocked_client_is_refused()
         .context("a client that is not allowed")?;
-    fixture.rules_come_back().context("after a loss of all rules")?;
+    fixture
+        .rules_are_restored()
+        .context("after a loss of all rules")?;
     fixture.nothing_is_left().context("the end")
 }
 
@@ -75,8 +77,8 @@ fn order(node: &Node, order: &Value) -> Result<Value> {
         node,
         &format!("echo '{order}' | {} migrate serve", agent_binary()?.display()),
     )?;
-    let (_, answer) = output.split_once(": ").with_context(|| output.clone())?;
-    serde_json::from_str::<Result<Value, String>>(answer)?.map_err(anyhow::Error::msg)
+    let (_, response) = output.split_once(": ").with_context(|| output.clone())?;
+    serde_json::from_str::<Result<Value, String>>(response)?.map_err(anyhow::Error::msg)
 }
 
 fn server_info(output: &Output) -> Result<ServerInfo> {
@@ -138,12 +140,12 @@ impl Fixture {
             sh(two, &format!("{SERVICE} --name {name} {ports} skep-test"))?;
         }
         let agents = vec![start_agent(two)?, start_agent(three)?];
-        let stage = Fixture { agents, cluster };
+        let fixture = Fixture { agents, cluster };
         for number in [2, 3] {
-            stage.wait_for(number, MIGRATING_PORT, "old-", client)?;
-            stage.wait_for(number, DOCKER_PORT, "old-", client)?;
+            fixture.wait_for(number, MIGRATING_PORT, "old-", client)?;
+            fixture.wait_for(number, DOCKER_PORT, "old-", client)?;
         }
-        Ok(stage)
+        Ok(fixture)
     }
 
     fn address(&self, number: usize) -> Ipv4Addr {
@@ -171,8 +173,8 @@ impl Fixture {
         for &number in numbers {
             let table = json!({"hosts": hosts, "ports": ports, "steered_from": "", "in_skep": {}});
             let pass = json!({"Pass": {"table": table, "own": self.address(number)}});
-            let answer = order(self.cluster.node(number), &pass)?;
-            warnings.extend(answer.as_array().context("no list")?.iter().cloned());
+            let response = order(self.cluster.node(number), &pass)?;
+            warnings.extend(response.as_array().context("no list")?.iter().cloned());
         }
         Ok(warnings)
     }
@@ -202,7 +204,7 @@ impl Fixture {
     }
 
     /// The node's processes reach the port on the loopback and on the node's address.
-    fn answers_own_processes(&self, number: usize, port: u16, task: &str) -> Result<()> {
+    fn serves_local_processes(&self, number: usize, port: u16, task: &str) -> Result<()> {
         let addresses = [Ipv4Addr::LOCALHOST, self.address(number)];
         for [kind, to] in addresses.into_iter().flat_map(|address| requests(address, port)) {
             let seen = server_info(&self.cluster.node(number).testbox(&[&kind, &to])?)
@@ -212,23 +214,23 @@ impl Fixture {
         Ok(())
     }
 
-    fn rules_become_a_list(&self) -> Result<()> {
+    fn plan_lists_firewall_rules(&self) -> Result<()> {
         let plan =
             self.cluster
                 .node(2)
                 .skep(&["migrate", "plan", "/var/lib/docker/swarm", "--with-unconfirmed"])?;
         let label = format!("old: skep.ingress.allow={}\n", self.cluster.client.address());
-        ensure!(plan.contains(&label) && !plan.contains("UNANSWERED"), "{plan}");
+        ensure!(plan.contains(&label) && !plan.contains("UNRESOLVED"), "{plan}");
         Ok(())
     }
 
     /// The rules in `DOCKER-USER` do not allow the first node's address.
-    fn docker_answers_through_skep(&self) -> Result<()> {
+    fn skep_host_forwards_to_docker(&self) -> Result<()> {
         self.set(&[2, 3, 1], &[2, 3])?;
         self.wait_for(1, MIGRATING_PORT, "old-", self.address(1))?;
         self.wait_for(1, DOCKER_PORT, "old-", self.cluster.client.address())?;
-        self.answers_own_processes(1, MIGRATING_PORT, "old-")?;
-        self.answers_own_processes(1, DOCKER_PORT, "old-")
+        self.serves_local_processes(1, MIGRATING_PORT, "old-")?;
+        self.serves_local_processes(1, DOCKER_PORT, "old-")
     }
 
     fn a_dead_host_is_skipped(&self) -> Result<()> {
@@ -280,13 +282,13 @@ impl Fixture {
     }
 
     /// The service's allow list does not have the second node's address.
-    fn skep_answers_through_docker(&self) -> Result<()> {
+    fn docker_host_forwards_to_skep(&self) -> Result<()> {
         self.wait_for(2, MIGRATING_PORT, "new", self.address(2))?;
         self.wait_for(2, SKEP_PORT, "new", self.cluster.client.address())?;
-        self.answers_own_processes(2, MIGRATING_PORT, "new")
+        self.serves_local_processes(2, MIGRATING_PORT, "new")
     }
 
-    fn strangers_stay_out(&self) -> Result<()> {
+    fn blocked_client_is_refused(&self) -> Result<()> {
         let client = &self.cluster.client;
         client
             .exec(&[
@@ -317,7 +319,7 @@ impl Fixture {
     }
 
     /// Does to the second node what a reboot would do. Then its switch drops foreign addresses, as clouds do.
-    fn rules_come_back(&mut self) -> Result<()> {
+    fn rules_are_restored(&mut self) -> Result<()> {
         drop(self.agents.remove(0));
         let node = self.cluster.node(2);
         sh(

@@ -102,8 +102,8 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         "{plan}"
     );
     let run = one.skep_output(&[&["migrate", "run", "--yes"], &no_ssh[..]].concat())?;
-    for said in [plan, run] {
-        ensure!(said.refused()?.contains("(see --ssh)"), "{said}");
+    for output in [plan, run] {
+        ensure!(output.refused()?.contains("(see --ssh)"), "{output}");
     }
     sh(
         one,

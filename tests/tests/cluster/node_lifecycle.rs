@@ -19,13 +19,13 @@ use skep_tests::{Cluster, Node, swarm, until, wait};
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<()>] = &[(
-    "a_node_lives_through_changes_and_leaves_nothing",
-    a_node_lives_through_changes_and_leaves_nothing,
+    "node_survives_changes_and_cleans_up",
+    node_survives_changes_and_cleans_up,
 )];
 
 const PORT: &str = "8125";
 
-fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
+fn node_survives_changes_and_cleans_up(_: &()) -> Result<()> {
     let cluster = Cluster::builder("life").build()?;
     let node = cluster.node(1);
     plugins::start(node)?;
@@ -51,9 +51,9 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     ];
     node.docker_ok(&stubborn)?;
     swarm::wait_for_replicas(node, "stubborn", "1/1", DEFAULT_TIMEOUT)?;
-    changes_of_the_engine_are_seen(node)?;
-    a_dead_agent_holds_nobody_up(node)?;
-    a_mount_that_hangs_holds_no_other_task_up(&cluster)?;
+    engine_changes_are_detected(node)?;
+    dead_agent_does_not_block_the_engine(node)?;
+    hung_mount_does_not_block_other_tasks(&cluster)?;
     let old = node.address();
     let new = Ipv4Addr::new(192, 168, 50, 34);
     // The address changes once while the agent is down, and once while it runs.
@@ -78,14 +78,14 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
 
 /// Right after the init: the network is still coming up.
 fn runs_on_an_overlay(node: &Node, name: &str) -> Result<()> {
-    let begin = Instant::now();
+    let start = Instant::now();
     node.docker_ok(&["info"])?;
-    println!("    docker info in {:.1?} meanwhile", begin.elapsed());
+    println!("    docker info in {:.1?} meanwhile", start.elapsed());
     node.docker_ok(&["network", "create", "--driver", "overlay", "--attachable", "app"])?;
     node.docker_ok(&["run", "--detach", "--network", "app", "--name", name, "skep-test"])?;
     println!(
         "    a container on an overlay {:.1?} after the init",
-        begin.elapsed()
+        start.elapsed()
     );
     Ok(())
 }
@@ -114,23 +114,23 @@ fn remapped_users_read_their_secrets(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn changes_of_the_engine_are_seen(node: &Node) -> Result<()> {
+fn engine_changes_are_detected(node: &Node) -> Result<()> {
     // A volume driver whose server is down: a mount waits until the file /run/slowfs/up exists, and fails
     // then.
     let driver = r#"
 import http.server, json, os, socketserver, time
 class Driver(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        asked = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        answer = {"Implements": ["VolumeDriver"], "Volumes": [], "Capabilities": {"Scope": "local"}}
+        request = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+        response = {"Implements": ["VolumeDriver"], "Volumes": [], "Capabilities": {"Scope": "local"}}
         if self.path.endswith(".Get"):
-            answer.update({"Volume": {"Name": "far"}} if b'"far"' in asked else {"Err": "no such volume"})
+            response.update({"Volume": {"Name": "far"}} if b'"far"' in request else {"Err": "no such volume"})
         if self.path.endswith(".Mount"):
             os.makedirs("/run/slowfs", exist_ok=True)
             while not os.path.exists("/run/slowfs/up"):
                 time.sleep(0.1)
-            answer["Err"] = "the server is down"
-        body = json.dumps(answer).encode()
+            response["Err"] = "the server is down"
+        body = json.dumps(response).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -158,7 +158,7 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/slowfs.sock", Driver
 
 /// A dead agent must not block the Engine's lists of drivers and volumes. After a crash, its socket still
 /// exists.
-fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
+fn dead_agent_does_not_block_the_engine(node: &Node) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
     let retries = plugin_retries(node)?;
     node.engine(&["volume", "ls"])?.ok()?;
@@ -176,9 +176,9 @@ fn plugin_retries(node: &Node) -> Result<usize> {
     Ok(messages.iter().map(|message| log.matches(message).count()).sum())
 }
 
-/// While the mount hangs, the Engine answers no inspection of that container. An agent that starts inspects
+/// While the mount hangs, the Engine blocks every inspection of that container. An agent that starts inspects
 /// all containers.
-fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
+fn hung_mount_does_not_block_other_tasks(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let create = "service create --quiet --detach --name stuck --restart-condition none \
         --mount type=volume,source=far,target=/data,volume-driver=slowfs,volume-nocopy skep-test";
@@ -218,10 +218,10 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
         ensure!(shown == wanted, "{shown}");
         Ok(Some(()))
     })?;
-    until("an answer at the new address", DEFAULT_TIMEOUT, || {
+    until("a response at the new address", DEFAULT_TIMEOUT, || {
         let url = format!("http://{address}:{PORT}/");
-        let answers = cluster.client.get(&url, 1)?;
-        Ok(answers[0].ok.then_some(()))
+        let responses = cluster.client.get(&url, 1)?;
+        Ok(responses[0].ok.then_some(()))
     })?;
     Ok(())
 }
@@ -252,11 +252,11 @@ fn leaves_at_once(node: &Node) -> Result<()> {
     node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
     swarm::wait_for_replicas(node, "lasting", "1/1", DEFAULT_TIMEOUT)?;
     let retries = plugin_retries(node)?;
-    let begin = Instant::now();
+    let start = Instant::now();
     interrupted(node, "/swarm/leave?force=1", "")?;
     // The second request waits for the first.
     let error = node.docker(&["swarm", "leave", "--force"])?.refused()?;
-    let took = begin.elapsed();
+    let took = start.elapsed();
     ensure!(error.contains("This node is not part of a swarm"), "{error}");
     println!("    left in {took:.1?}, with a task that does not stop");
     ensure!(

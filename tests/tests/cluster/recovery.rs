@@ -21,9 +21,9 @@ const LAST: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 37);
 pub fn run(cluster: &Cluster) -> Result<()> {
     let one = cluster.node(1);
     let two = cluster.node(2);
-    let folder = cluster.logs().join("backups");
-    std::fs::create_dir_all(&folder)?;
-    let password = folder.join("password");
+    let dir = cluster.logs().join("backups");
+    std::fs::create_dir_all(&dir)?;
+    let password = dir.join("password");
     std::fs::write(&password, "swordfish")?;
     one.docker_ok(&["node", "rm", "--force", two.name()])?;
     let token = one.docker_ok(&["swarm", "join-token", "--quiet", "manager"])?;
@@ -32,10 +32,10 @@ pub fn run(cluster: &Cluster) -> Result<()> {
     let create = "service create --quiet --detach --name shop --mode global --restart-delay 0s --secret password --publish 8126:80 skep-test";
     one.docker_ok(&create.split(' ').collect::<Vec<_>>())?;
     serves_at(cluster, one, one.address(), 2)?;
-    managers_that_all_moved_meet_again(cluster).context("all addresses change")?;
-    a_backup_is_restored_at_another_address(cluster, &folder).context("skep restore")?;
-    a_copy_of_the_state_runs_on_another_host(cluster, &folder).context("a copy of /var/lib/skep")?;
-    Ok(std::fs::remove_dir_all(folder)?)
+    managers_reconnect_after_all_addresses_change(cluster).context("all addresses change")?;
+    a_backup_is_restored_at_another_address(cluster, &dir).context("skep restore")?;
+    a_copy_of_the_state_runs_on_another_host(cluster, &dir).context("a copy of /var/lib/skep")?;
+    Ok(std::fs::remove_dir_all(dir)?)
 }
 
 fn text(path: &Path) -> Result<&str> {
@@ -56,17 +56,19 @@ fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize)
         Ok(Some(()))
     })?;
     until(
-        &format!("answers of {tasks} tasks at {address}"),
+        &format!("responses from {tasks} tasks at {address}"),
         DEFAULT_TIMEOUT,
         || {
             let running = swarm::containers(cluster, "shop")?;
             ensure!(running.len() == tasks, "{running:?}");
-            let answers = cluster.client.get(&format!("http://{address}:8126/"), 8)?;
+            let responses = cluster.client.get(&format!("http://{address}:8126/"), 8)?;
             for task in running {
-                let mut seen = answers.iter().filter_map(|answer| answer.server_info().ok());
+                let mut seen = responses
+                    .iter()
+                    .filter_map(|response| response.server_info().ok());
                 ensure!(
                     seen.any(|seen| seen.hostname == task.hostname()),
-                    "no answer of {task:?}"
+                    "no response from {task:?}"
                 );
                 let read = ["exec", &task.id, "cat", "/run/secrets/password"];
                 ensure!(cluster.node(task.node).engine(&read)?.ok()? == "swordfish");
@@ -77,7 +79,7 @@ fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize)
     Ok(())
 }
 
-fn status_says(node: &Node, advice: &str) -> Result<()> {
+fn status_contains(node: &Node, advice: &str) -> Result<()> {
     until(&format!("the advice {advice}"), DEFAULT_TIMEOUT, || {
         let status = node.skep(&["status", "--output", "json"])?;
         ensure!(status.contains(advice), "{status}");
@@ -96,12 +98,12 @@ fn move_all(cluster: &Cluster, from: [Ipv4Addr; 2], to: [Ipv4Addr; 2]) -> Result
     cluster.nodes.iter().try_for_each(Node::start_agent)
 }
 
-fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
+fn managers_reconnect_after_all_addresses_change(cluster: &Cluster) -> Result<()> {
     let one = cluster.node(1);
     let two = cluster.node(2);
     let usual = [one.address(), two.address()];
     move_all(cluster, usual, SPARE)?;
-    status_says(two, "skep swarm reconnect")?;
+    status_contains(two, "skep swarm reconnect")?;
     two.skep(&["swarm", "reconnect", &SPARE[0].to_string()])?;
     serves_at(cluster, one, SPARE[0], 2)?;
     serves_at(cluster, two, SPARE[1], 2)?;
@@ -112,12 +114,12 @@ fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
     serves_at(cluster, two, usual[1], 2)
 }
 
-fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> Result<()> {
+fn a_backup_is_restored_at_another_address(cluster: &Cluster, dir: &Path) -> Result<()> {
     let one = cluster.node(1);
     let two = cluster.node(2);
     swarm::demote(one, two, DEFAULT_TIMEOUT)?;
-    let file = folder.join("swarm.backup");
-    let key_file = folder.join("key");
+    let file = dir.join("swarm.backup");
+    let key_file = dir.join("key");
     let file = text(&file)?;
     let key_file = text(&key_file)?;
     let refused = |node: &Node, arguments: &[&str], reason: &str| {
@@ -125,12 +127,12 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
         ensure!(error.contains(reason), "{arguments:?}: {error}");
         Ok(())
     };
-    let nightly = ["backup", "--keep", "2", text(folder)?];
+    let nightly = ["backup", "--keep", "2", text(dir)?];
     refused(one, &nightly, "no backup key")?;
     refused(two, &["backup", file], "not a swarm manager")?;
-    let said = one.skep(&["backup", file])?;
+    let output = one.skep(&["backup", file])?;
     let key = one.skep(&["backup", "--show-key"])?;
-    ensure!(said.contains(&key) && said.contains("2 services"), "{said}");
+    ensure!(output.contains(&key) && output.contains("2 services"), "{output}");
     ensure!(!one.skep(&nightly)?.contains(&key));
     let restore = ["restore", file, "--key-file", key_file];
     std::fs::write(key_file, format!("SKEPKEY-1-{}", "A".repeat(43)))?;
@@ -147,8 +149,11 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
     // The only manager leaves without notifying the worker, and keeps nothing, like a new host.
     one.docker_ok(&["swarm", "leave", "--force"])?;
     readdress(one, LAST, SPARE[0])?;
-    let said = one.skep(&restore)?;
-    ensure!(said.contains(&format!("reconnect {}:2377", SPARE[0])), "{said}");
+    let output = one.skep(&restore)?;
+    ensure!(
+        output.contains(&format!("reconnect {}:2377", SPARE[0])),
+        "{output}"
+    );
     until("the worker finds the manager", DEFAULT_TIMEOUT, || {
         let status: serde_json::Value = serde_json::from_str(&two.skep(&["status", "--output", "json"])?)?;
         let session = &status["swarm"]["session"];
@@ -161,10 +166,10 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
     Ok(())
 }
 
-fn a_copy_of_the_state_runs_on_another_host(cluster: &Cluster, folder: &Path) -> Result<()> {
+fn a_copy_of_the_state_runs_on_another_host(cluster: &Cluster, dir: &Path) -> Result<()> {
     let one = cluster.node(1);
     let two = cluster.node(2);
-    let archive = folder.join("state.tar");
+    let archive = dir.join("state.tar");
     let archive = text(&archive)?;
     two.docker_ok(&["swarm", "leave"])?;
     one.stop_agent(Signal::SIGTERM)?;
@@ -176,7 +181,7 @@ fn a_copy_of_the_state_runs_on_another_host(cluster: &Cluster, folder: &Path) ->
         &format!("rm -rf /var/lib/skep/* && tar -xf {archive} -C /var/lib"),
     )?;
     two.start_agent()?;
-    status_says(two, "--force-new-cluster")?;
+    status_contains(two, "--force-new-cluster")?;
     two.docker_ok(&["swarm", "init", "--force-new-cluster"])?;
     serves_at(cluster, two, two.address(), 1)
 }

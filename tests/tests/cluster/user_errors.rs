@@ -23,36 +23,30 @@ pub const TESTS: &[Test<Cluster>] = &[
         a_port_of_another_service_is_refused,
     ),
     (
-        "a_port_that_a_process_holds_is_said_and_not_taken",
-        a_port_that_a_process_holds_is_said_and_not_taken,
+        "port_bound_by_host_process_is_reported_and_not_taken",
+        port_bound_by_host_process_is_reported_and_not_taken,
     ),
+    ("unknown_image_fails_the_task", unknown_image_fails_the_task),
     (
-        "an_unknown_image_is_the_tasks_error",
-        an_unknown_image_is_the_tasks_error,
-    ),
-    (
-        "a_constraint_nobody_meets_leaves_the_task_pending",
-        a_constraint_nobody_meets_leaves_the_task_pending,
+        "unsatisfiable_constraint_leaves_task_pending",
+        unsatisfiable_constraint_leaves_task_pending,
     ),
     (
         "an_overlapping_subnet_is_refused",
         an_overlapping_subnet_is_refused,
     ),
+    ("invalid_joins_are_refused", invalid_joins_are_refused),
     (
-        "joins_that_cannot_be_are_refused",
-        joins_that_cannot_be_are_refused,
+        "unimplemented_features_are_refused",
+        unimplemented_features_are_refused,
     ),
     (
-        "what_is_not_built_yet_is_named_and_changes_nothing",
-        what_is_not_built_yet_is_named_and_changes_nothing,
+        "agent_refuses_to_start_on_failed_preconditions",
+        agent_refuses_to_start_on_failed_preconditions,
     ),
     (
-        "the_agent_refuses_to_start_where_it_could_not_work",
-        the_agent_refuses_to_start_where_it_could_not_work,
-    ),
-    (
-        "the_agent_is_ready_before_the_engine_answers",
-        the_agent_is_ready_before_the_engine_answers,
+        "agent_is_ready_before_the_engine_responds",
+        agent_is_ready_before_the_engine_responds,
     ),
 ];
 
@@ -132,24 +126,24 @@ fn a_port_of_another_service_is_refused(cluster: &Cluster) -> Result<()> {
     )
 }
 
-fn a_port_that_a_process_holds_is_said_and_not_taken(cluster: &Cluster) -> Result<()> {
+fn port_bound_by_host_process_is_reported_and_not_taken(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let testbox = skep_tests::testbox::build()?;
     let mut command = node.space()?.command(&testbox);
-    let mut holder = command
+    let mut listener = command
         .args(["serve", "--port", "8085"])
         .stdout(std::process::Stdio::null())
         .spawn()?;
     let result = held_port(cluster, node);
-    let program = Process::child_of(holder.id())?;
+    let program = Process::child_of(listener.id())?;
     kill(Pid::from_raw(program.pid), Signal::SIGKILL)?;
-    holder.wait()?;
+    listener.wait()?;
     result
 }
 
 fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
     let url = format!("http://{}:8085/", node.address());
-    until("the holder answers", DEFAULT_TIMEOUT, || {
+    until("the listener responds", DEFAULT_TIMEOUT, || {
         Ok(cluster.client.get(&url, 1)?[0].ok.then_some(()))
     })?;
     node.docker_ok(&[
@@ -175,7 +169,7 @@ fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
     until("the other nodes serve", DEFAULT_TIMEOUT, || {
         Ok(cluster.client.get(&other, 1)?[0].ok.then_some(()))
     })?;
-    let output = until("the held port is said", DEFAULT_TIMEOUT, || {
+    let output = until("the port conflict is reported", DEFAULT_TIMEOUT, || {
         let mut text = node.docker_ok(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "late"])?;
         text += &node.docker_ok(&["node", "inspect", "--format", "{{.Status.Message}}", "node1"])?;
         if text.contains("8085") {
@@ -188,14 +182,14 @@ fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
     output.map(|_| ())
 }
 
-fn an_unknown_image_is_the_tasks_error(cluster: &Cluster) -> Result<()> {
+fn unknown_image_fails_the_task(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     node.docker_ok(&["service", "create", "-d", "--name", "ghost", "no-such-image:1"])?;
     wait_for_task_error(node, "ghost", &["Rejected", "No such image: no-such-image:1"])?;
     remove_service(node, "ghost")
 }
 
-fn a_constraint_nobody_meets_leaves_the_task_pending(cluster: &Cluster) -> Result<()> {
+fn unsatisfiable_constraint_leaves_task_pending(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let constraint = "node.labels.disk==none-has-it";
     node.docker_ok(&[
@@ -261,9 +255,9 @@ fn an_overlapping_subnet_is_refused(cluster: &Cluster) -> Result<()> {
 }
 
 /// Uses a fourth node, which is not a member.
-fn joins_that_cannot_be_are_refused(cluster: &Cluster) -> Result<()> {
-    let stranger = Cluster::builder("strange").build()?;
-    let node = stranger.node(1);
+fn invalid_joins_are_refused(cluster: &Cluster) -> Result<()> {
+    let foreign = Cluster::builder("strange").build()?;
+    let node = foreign.node(1);
     let join = |token: &str, address: &str| {
         node.docker(&["swarm", "join", "--token", token, address])?
             .refused()
@@ -274,12 +268,12 @@ fn joins_that_cannot_be_are_refused(cluster: &Cluster) -> Result<()> {
     let token = cluster
         .node(1)
         .docker_ok(&["swarm", "join-token", "-q", "worker"])?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let error = join(&token, "127.0.0.1:2999")?;
     ensure!(
-        begin.elapsed() < Duration::from_secs(30),
-        "said only after {:?}",
-        begin.elapsed()
+        start.elapsed() < Duration::from_secs(30),
+        "reported only after {:?}",
+        start.elapsed()
     );
     ensure!(
         error.contains("127.0.0.1:2999") || error.contains("refused"),
@@ -298,7 +292,7 @@ fn joins_that_cannot_be_are_refused(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn what_is_not_built_yet_is_named_and_changes_nothing(cluster: &Cluster) -> Result<()> {
+fn unimplemented_features_are_refused(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(2);
     let volume = ["--mount", "type=cluster,source=v,target=/v", "busybox"];
     refused(node, &[&["service", "create"], &volume[..]].concat(), &["CSI"])?;
@@ -311,7 +305,7 @@ fn what_is_not_built_yet_is_named_and_changes_nothing(cluster: &Cluster) -> Resu
 }
 
 /// A second agent is started beside the running one, in an environment where it cannot work.
-fn the_agent_refuses_to_start_where_it_could_not_work(cluster: &Cluster) -> Result<()> {
+fn agent_refuses_to_start_on_failed_preconditions(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let binary = skep_tests::cluster::agent_binary()?.display().to_string();
     let agent = [
@@ -340,7 +334,7 @@ fn the_agent_refuses_to_start_where_it_could_not_work(cluster: &Cluster) -> Resu
 
 /// At boot, systemd holds the Engine's socket and starts the Engine only after the agent is ready. So nothing
 /// that the agent does before may wait for the Engine.
-fn the_agent_is_ready_before_the_engine_answers(cluster: &Cluster) -> Result<()> {
+fn agent_is_ready_before_the_engine_responds(cluster: &Cluster) -> Result<()> {
     // The node has a /run of its own, but the machine's /tmp.
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
@@ -366,7 +360,7 @@ fn the_agent_is_ready_before_the_engine_answers(cluster: &Cluster) -> Result<()>
     }
     let log = std::fs::File::create(directory.join("log"))?;
     let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-    let result = ready_without_an_answer(&systemd, &engine);
+    let result = check_ready_without_response(&systemd, &engine);
     let agent = Process::child_of(child.id())?;
     kill(Pid::from_raw(agent.pid), Signal::SIGTERM)?;
     child.wait()?;
@@ -378,7 +372,7 @@ fn log_of(directory: &Path) -> String {
 }
 
 /// Fails if the agent gave up on a request to the Engine before it was ready.
-fn ready_without_an_answer(systemd: &UnixDatagram, engine: &UnixListener) -> Result<()> {
+fn check_ready_without_response(systemd: &UnixDatagram, engine: &UnixListener) -> Result<()> {
     let mut message = [0; 4096];
     loop {
         let length = systemd

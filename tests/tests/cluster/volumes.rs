@@ -21,10 +21,13 @@ use self::fixture::{Move, Step};
 /// The last test leaves a node off.
 pub fn tests() -> [suite::Test<Fixture>; 5] {
     [
-        ("backups_restore_databases", backups::in_a_folder),
-        ("copies_go_back_and_take_over", replication::replication),
+        ("backups_restore_databases", backups::in_directory),
+        ("replication_rolls_back_and_fails_over", replication::replication),
         ("moves_databases_with_every_commit", plain),
-        ("moves_fail_on_a_full_disk_and_the_service_goes_on", full_disk),
+        (
+            "moves_fail_on_a_full_disk_and_the_service_keeps_running",
+            full_disk,
+        ),
         match std::env::var_os("SKEP_WEED") {
             Some(_) => ("backups_in_s3_survive_kills", backups::in_s3),
             None => ("moves_survive_kills", kills),
@@ -74,10 +77,10 @@ fn full_disk(fixture: &Fixture) -> Result<()> {
     let result = (|| {
         let request = ["volume", "move", "postgres", "--to", target.name(), "--yes"];
         let refusal = source.skep_output(&request)?.refused()?;
-        ensure!(refusal.contains("has no room"), "{refusal}");
+        ensure!(refusal.contains("has too little disk space"), "{refusal}");
 
         sh(&format!("mount -o remount,size=1g {DISK}"))?;
-        fixture.begin(target, Step::Copying)?;
+        fixture.start_move(target, Step::Copying)?;
         sh(&format!("mount -o remount,size=200m {DISK}"))?;
         fixture.release(target)?;
         let done = fixture.wait_for("the end of the move", |of| of.is_finished)?;
@@ -144,7 +147,7 @@ fn kill_during_move(fixture: &Fixture, (role, kill, step): Case, comes_back: boo
         Role::Target => target,
         Role::Leader => fixture.leader()?,
     };
-    fixture.begin(target, step)?;
+    fixture.start_move(target, step)?;
     match kill {
         Kill::Agent => victim.stop_agent(Signal::SIGKILL)?,
         Kill::Node => victim.kill()?,

@@ -144,7 +144,7 @@ fn check_tasks<'a>(services: &[Value], tasks: &'a [Value], nodes: usize) -> Resu
     Ok(running)
 }
 
-/// Asks the Engine itself. Exactly the `running` tasks must have a running container, and each other
+/// Queries the Engine directly. Exactly the `running` tasks must have a running container, and each other
 /// container must belong to one of `tasks`. Returns the id of the published service's container.
 fn check_containers<'a>(
     node: &Node,
@@ -197,7 +197,7 @@ fn check_leftovers(node: &Node, running: &[&Value], tasks: &[Value]) -> Result<(
             "echo /sys/class/net/skep?????????? /run/skep/tasks/* /var/lib/skep/tasks/*",
         ])?
         .ok()?;
-    let under = |folder: &'static str| found.split(' ').filter_map(move |path| path.strip_prefix(folder));
+    let under = |dir: &'static str| found.split(' ').filter_map(move |path| path.strip_prefix(dir));
     let interfaces = under("/sys/class/net/").count();
     let attachments = running
         .iter()
@@ -250,7 +250,7 @@ fn check_agreement(first: &[Vec<Value>; 5], manager: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The published port answers on all addresses. On each node, a container finds another service by its name,
+/// The published port responds on all addresses. On each node, a container finds another service by its name,
 /// and reaches it.
 fn check_network(cluster: &Cluster, healthy: &Healthy) -> Result<()> {
     let addresses = cluster.nodes.iter().map(|node| node.address().to_string());

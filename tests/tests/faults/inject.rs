@@ -11,7 +11,7 @@ use crate::RECOVERY_TIMEOUT;
 use crate::health_checks::Healthy;
 use crate::schedule::{Fault, Kind};
 
-/// A program that does not answer within this time counts as silent.
+/// A program that does not respond within this time counts as silent.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// A node is still recovering for about this long after its start. A repeated fault comes within this time.
 const RECOVERY_TIME: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ pub fn inject(
     before: &Healthy,
     hold: impl Fn() -> Result<()>,
 ) -> Result<bool> {
-    let node = nodes[fault.place];
+    let node = nodes[fault.position];
     let agent = node.docker_host();
     let engine = node.engine_host();
     let mut has_effect = false;
@@ -88,7 +88,7 @@ pub fn inject(
     Ok(has_effect)
 }
 
-/// Waits until the agent reports this offset. Another fault may keep the agent from answering for a while.
+/// Waits until the agent reports this offset. Another fault may keep the agent from responding for a while.
 fn shows_clock(node: &Node, ahead_s: i64) -> Result<()> {
     let shown = wait::every(
         Duration::from_millis(500),
@@ -104,7 +104,7 @@ fn shows_clock(node: &Node, ahead_s: i64) -> Result<()> {
 
 /// The senders and receivers whose packets the fault drops.
 fn links<'a>(fault: &Fault, nodes: &[&'a Node]) -> Vec<(&'a Node, &'a Node)> {
-    let node = nodes[fault.place];
+    let node = nodes[fault.position];
     let others = nodes
         .iter()
         .copied()

@@ -20,7 +20,7 @@ pub const INITIAL: Value = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The number of the node that was asked.
+    /// The number of the node that got the request.
     pub node: usize,
     /// Both times count from the start of the run.
     pub began: Duration,
@@ -30,7 +30,7 @@ pub struct Operation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A read that was answered. Other reads say nothing, and are not recorded.
+    /// A read that got a response. Other reads are not recorded.
     Read { value: Value, version: u64 },
     /// A compare-and-set. `from` must be the result of a read that ended before this operation began.
     Swap {
@@ -155,8 +155,8 @@ fn rank<'a>(
     chain: &BTreeMap<Value, usize>,
 ) -> Result<Option<Ranked<'a>>, Violation> {
     let written = |value: Value| {
-        let place = chain.get(&value).ok_or_else(|| violation(PHANTOM, &[operation]));
-        place.map(|place| 2 * place)
+        let position = chain.get(&value).ok_or_else(|| violation(PHANTOM, &[operation]));
+        position.map(|position| 2 * position)
     };
     let ended = operation.ended;
     let (lowest, highest, latest) = match operation.event {

@@ -70,10 +70,10 @@ fn valid_run(seed: u64, schedule: &Schedule) -> Result<usize> {
 }
 
 fn add_to_totals(tally: &Counters) -> Result<()> {
-    if let Some(folder) = skep_sim::totals_dir() {
+    if let Some(dir) = skep_sim::totals_dir() {
         println!(
             "  all runs: {}",
-            tally.add_to_file(&folder.join("faults-tally.json"))?
+            tally.add_to_file(&dir.join("faults-tally.json"))?
         );
     }
     Ok(())

@@ -31,7 +31,7 @@ struct Register {
 
 pub struct Registers {
     registers: Vec<Register>,
-    begin: Instant,
+    start_time: Instant,
     last_value: AtomicU64,
     /// For each node by its number: when its last committed write began.
     written: Mutex<BTreeMap<usize, Duration>>,
@@ -54,7 +54,7 @@ impl Registers {
         }
         Ok(Registers {
             registers,
-            begin: Instant::now(),
+            start_time: Instant::now(),
             last_value: AtomicU64::new(INITIAL),
             written: Mutex::default(),
         })
@@ -62,10 +62,10 @@ impl Registers {
 
     /// The time by which the history is recorded.
     pub fn now(&self) -> Duration {
-        self.begin.elapsed()
+        self.start_time.elapsed()
     }
 
-    /// Runs one client until `stop` is set. Fails only for an answer that no fault explains.
+    /// Runs one client until `stop` is set. Fails only for a response that no fault explains.
     pub fn run_client(&self, node: &Node, deadline: Duration, seed: u64, stop: &AtomicBool) -> Result<()> {
         let mut rng = SeededRng::new(seed);
         while !stop.load(Ordering::Relaxed) {
@@ -80,12 +80,12 @@ impl Registers {
         Ok(())
     }
 
-    /// Returns whether the read was answered.
+    /// Returns whether the read got a response.
     fn read(&self, register: &Register, node: &Node, deadline: Duration) -> Result<bool> {
         let began = self.now();
         let path = format!("/configs/{}", register.name);
         let response = http::request_at(&node.docker_host(), "GET", &path, None, deadline);
-        // An agent that is killed may leave half an answer.
+        // An agent that is killed may leave a partial response.
         let Some((status, body)) = response
             .ok()
             .and_then(|response| Some((response.status, response.json().ok()?)))
@@ -109,7 +109,7 @@ impl Registers {
         let spec = json!({"Name": register.name, "Labels": {"value": to.to_string()}});
         let began = self.now();
         let outcome = match http::request_at(&node.docker_host(), "POST", &path, Some(&spec), deadline) {
-            Ok(answer) => outcome(answer.status, &String::from_utf8_lossy(&answer.body))
+            Ok(response) => outcome(response.status, &String::from_utf8_lossy(&response.body))
                 .with_context(|| format!("POST {path} on {}", node.name()))?,
             Err(error) if was_not_sent(&error) => return Ok(()),
             Err(_) => Outcome::Unknown,
@@ -145,8 +145,8 @@ impl Registers {
     /// Reads all registers, so that the history shows whether the last writes are still there.
     pub fn read_all(&self, node: &Node) -> Result<()> {
         for register in &self.registers {
-            let is_answered = self.read(register, node, CLIENT_TIMEOUTS[1])?;
-            ensure!(is_answered, "{} does not answer reads", node.name());
+            let has_response = self.read(register, node, CLIENT_TIMEOUTS[1])?;
+            ensure!(has_response, "{} does not serve reads", node.name());
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Registers {
         histories.flatten().collect()
     }
 
-    /// The whole history, with one line for each operation.
+    /// The full history, with one line for each operation.
     pub fn text(&self) -> Result<String> {
         let mut text = String::new();
         for register in &self.registers {
@@ -202,7 +202,7 @@ fn was_not_sent(error: &anyhow::Error) -> bool {
     )
 }
 
-/// What the answer to a write promises. "No leader" promises that nothing was changed.
+/// What the response to a write promises. "No leader" promises that nothing was changed.
 fn outcome(status: u16, body: &str) -> Result<Outcome> {
     Ok(match status {
         200 => Outcome::Done,

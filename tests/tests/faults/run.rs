@@ -19,7 +19,7 @@ use crate::schedule::{Fault, spares_a_majority};
 use crate::services::Services;
 use crate::traffic::{AffectedNodes, Traffic};
 
-/// The name in the tally of the reads and writes with a definite answer.
+/// The name in the tally of the reads and writes with a definite result.
 pub const OPERATIONS: &str = "operations";
 /// If healing takes longer, the output says what took so long.
 const SLOW_THRESHOLD: Duration = Duration::from_secs(10);
@@ -107,8 +107,8 @@ impl Run {
         let healthy = healthy?;
         let mut touched = AffectedNodes::default();
         for (fault, Injected { has_effect, took }) in wave.iter().zip(injected) {
-            for place in fault.positions() {
-                touched.add(fault.kind, self.nodes_by_position()[place].number(), took);
+            for position in fault.positions() {
+                touched.add(fault.kind, self.nodes_by_position()[position].number(), took);
             }
             self.tally.add(&fault.kind.name(), 1);
             self.void
@@ -180,7 +180,7 @@ impl Run {
         sleep(fault.at);
         let nodes = self.nodes_by_position();
         let began = self.registers.now();
-        let name = format!("{:?} on {}", fault.kind, nodes[fault.place].name());
+        let name = format!("{:?} on {}", fault.kind, nodes[fault.position].name());
         let hold = || {
             let end = Instant::now() + fault.length;
             if has_majority {
@@ -261,13 +261,13 @@ impl Run {
         let count = |wanted: Outcome| outcomes.clone().filter(|outcome| *outcome == wanted).count();
         let written = count(Outcome::Done);
         let unknown = count(Outcome::Unknown);
-        let answered = operations.len() - unknown;
-        self.tally.add(OPERATIONS, answered);
+        let definite = operations.len() - unknown;
+        self.tally.add(OPERATIONS, definite);
         self.tally.add("acknowledged writes", written);
         self.tally.add("unknown writes", unknown);
-        if written == 0 || answered < 10 * self.managers {
+        if written == 0 || definite < 10 * self.managers {
             self.void.push(format!(
-                "a wave had only {answered} answers and {written} acknowledged writes"
+                "a wave had only {definite} responses and {written} acknowledged writes"
             ));
         }
     }

@@ -27,7 +27,7 @@ pub struct Schedule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    pub place: Position,
+    pub position: Position,
     /// From the start of the wave.
     pub at: Duration,
     /// The shortest time for which the fault lasts.
@@ -115,10 +115,10 @@ impl Kind {
 }
 
 impl Fault {
-    pub fn new(kind: Kind, place: Position, at_ms: usize, length_ms: usize) -> Fault {
+    pub fn new(kind: Kind, position: Position, at_ms: usize, length_ms: usize) -> Fault {
         Fault {
             kind,
-            place,
+            position,
             at: Duration::from_millis(at_ms as u64),
             length: Duration::from_millis(length_ms as u64),
         }
@@ -127,8 +127,8 @@ impl Fault {
     /// The node of the fault, and the other end of a cut.
     pub fn positions(&self) -> Vec<Position> {
         match self.kind {
-            Kind::CutTo(other) => vec![self.place, other],
-            _ => vec![self.place],
+            Kind::CutTo(other) => vec![self.position, other],
+            _ => vec![self.position],
         }
     }
 
@@ -138,27 +138,27 @@ impl Fault {
         let meet = self
             .positions()
             .iter()
-            .any(|place| other.positions().contains(place));
+            .any(|position| other.positions().contains(position));
         let need_the_same = self
             .kind
             .needs()
             .iter()
             .any(|part| other.kind.needs().contains(part));
         meet && kinds.iter().all(|kind| kind.drops_packets())
-            || self.place == other.place && need_the_same
+            || self.position == other.position && need_the_same
             // Most clocks must be right, see docs/contributing/decisions.md.
             || kinds.iter().all(|kind| matches!(kind, Kind::Clock(_)))
     }
 }
 
-/// Whether more than half of the managers work and reach each other during the whole wave.
+/// Whether more than half of the managers work and reach each other during the entire wave.
 pub fn spares_a_majority(wave: &[Fault], managers: usize) -> bool {
-    let hinders = |kind: Kind| kind.silences_agent() || kind.drops_packets() || kind == Kind::FullDisk;
-    let hindering = wave
+    let is_disruptive = |kind: Kind| kind.silences_agent() || kind.drops_packets() || kind == Kind::FullDisk;
+    let disruptive = wave
         .iter()
-        .filter(|fault| fault.place < managers && hinders(fault.kind));
-    let hindered: BTreeSet<Position> = hindering.map(|fault| fault.place).collect();
-    2 * hindered.len() < managers
+        .filter(|fault| fault.position < managers && is_disruptive(fault.kind));
+    let disrupted: BTreeSet<Position> = disruptive.map(|fault| fault.position).collect();
+    2 * disrupted.len() < managers
 }
 
 impl Schedule {
@@ -193,8 +193,8 @@ fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
     // Such a wave must break no connection and no request at all.
     let is_gentle = rng.one_in(3);
     while wave.len() < count {
-        let place = if rng.one_in(4) { 0 } else { rng.below(nodes) };
-        let other = (place + 1 + rng.below(nodes - 1)) % nodes;
+        let position = if rng.one_in(4) { 0 } else { rng.below(nodes) };
+        let other = (position + 1 + rng.below(nodes - 1)) % nodes;
         let kind = Kind::random(rng, other);
         // Shorter than an election, longer than an election, or long enough for the node to count as down.
         let (least_ms, more_ms) = *rng.pick(&[(200, 1500), (2000, 4000), (2000, 4000), (16_000, 6000)]);
@@ -206,12 +206,12 @@ fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
         }
         // Only a fault of all managers at once shows whether they have stored what they acknowledged.
         let can_hit_all = matches!(kind, Kind::PowerCut | Kind::KillAgent | Kind::FullDisk);
-        let places = match can_hit_all && rng.one_in(4) {
+        let targets = match can_hit_all && rng.one_in(4) {
             true => 0..managers,
-            false => place..place + 1,
+            false => position..position + 1,
         };
-        let new: Vec<Fault> = places
-            .map(|place| Fault::new(kind, place, at_ms, length_ms))
+        let new: Vec<Fault> = targets
+            .map(|position| Fault::new(kind, position, at_ms, length_ms))
             .collect();
         if !new
             .iter()
@@ -231,7 +231,7 @@ impl fmt::Display for Fault {
         write!(
             f,
             "at {at:.1} s for {length:.1} s: {:?} on place {}",
-            self.kind, self.place
+            self.kind, self.position
         )
     }
 }
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_seeds_have_every_kind_of_fault_and_a_power_cut_of_all_managers() {
+    fn first_seeds_cover_all_fault_kinds_and_a_full_power_cut() {
         let waves: Vec<Vec<Fault>> = (1..20).flat_map(|seed| Schedule::from_seed(seed).waves).collect();
         let kinds: BTreeSet<String> = waves.iter().flatten().map(|fault| fault.kind.name()).collect();
         assert_eq!(kinds.len(), 18, "{kinds:?}");
@@ -267,9 +267,12 @@ mod tests {
     }
 
     #[test]
-    fn only_faults_that_hinder_managers_count_against_the_majority() {
+    fn only_disruptive_faults_count_against_quorum() {
         let spares = |faults: [(Kind, Position); 2]| {
-            spares_a_majority(&faults.map(|(kind, place)| Fault::new(kind, place, 0, 0)), 3)
+            spares_a_majority(
+                &faults.map(|(kind, position)| Fault::new(kind, position, 0, 0)),
+                3,
+            )
         };
         assert!(spares([(Kind::Deaf, 0), (Kind::KillAgent, 0)]));
         assert!(spares([(Kind::CutTo(1), 0), (Kind::HangEngine, 2)]));

@@ -39,9 +39,9 @@ pub struct Services {
 impl Services {
     pub fn create(manager: &Node) -> Result<Services> {
         let post = |path: &str, body: Value| {
-            let answer = http::request(manager, "POST", path, Some(&body))?;
-            ensure!(answer.status == 201, "POST {path}: {}", answer.message()?);
-            answer.json()
+            let response = http::request(manager, "POST", path, Some(&body))?;
+            ensure!(response.status == 201, "POST {path}: {}", response.message()?);
+            response.json()
         };
         post("/networks/create", json!({"Name": "app", "Driver": "overlay"}))?;
         let secret = post("/secrets/create", json!({"Name": "key", "Data": "eA=="}))?;
@@ -136,7 +136,7 @@ impl Services {
     }
 }
 
-/// Starts a rolling update, if the manager answers. The checks after the wave are the same either way.
+/// Starts a rolling update, if the manager responds. The checks after the wave are the same either way.
 fn update(manager: &Node) {
     let response = http::request_at(
         &manager.docker_host(),
@@ -155,7 +155,7 @@ fn update(manager: &Node) {
     }
 }
 
-/// Returns `None` if there is no answer.
+/// Returns `None` if there is no response.
 fn status(manager: &Node, method: &str, path: &str, body: Option<&Value>) -> Option<u16> {
     let response = http::request_at(&manager.docker_host(), method, path, body, REQUEST_TIMEOUT);
     response.ok().map(|response| response.status)

@@ -80,7 +80,7 @@ impl Traffic {
         for (entry, (long, short)) in spared {
             for session in long.finish()? {
                 let found = before.web.iter().find(|(_, id)| id.starts_with(&session.task));
-                let (host, _) = found.with_context(|| format!("an unknown task answered: {session:?}"))?;
+                let (host, _) = found.with_context(|| format!("an unknown task responded: {session:?}"))?;
                 if !touched.tasks.contains(host) {
                     ensure!(
                         session.ok,

@@ -9,10 +9,7 @@ use skep_tests::{client, network, until};
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture};
 
-pub const TESTS: &[Test<Fixture>] = &[(
-    "only_clients_that_are_allowed_connect",
-    only_clients_that_are_allowed_connect,
-)];
+pub const TESTS: &[Test<Fixture>] = &[("only_allowed_clients_connect", only_allowed_clients_connect)];
 
 const PORT: u16 = 8092;
 const HOST_PORT: u16 = 8093;
@@ -28,10 +25,10 @@ const VPN: [&str; 2] = ["10.99.0.1", "10.99.0.2"];
 fn connect_from(fixture: &Fixture, source: &str, to: &str, port: u16) -> Result<String> {
     let route = [format!("route replace {to}/32 dev eth0 src {source}")];
     network::configure(fixture.cluster.client.space(), &route)?;
-    answer(fixture, to, port)
+    connect_outcome(fixture, to, port)
 }
 
-fn answer(fixture: &Fixture, to: &str, port: u16) -> Result<String> {
+fn connect_outcome(fixture: &Fixture, to: &str, port: u16) -> Result<String> {
     let url = format!("http://{to}:{port}/");
     let get = ["get", &url, "--timeout-ms", "700"];
     let reply = &client::replies(&fixture.cluster.client.testbox(&get)?)?[0];
@@ -45,15 +42,15 @@ fn answer(fixture: &Fixture, to: &str, port: u16) -> Result<String> {
 pub fn expect(fixture: &Fixture, to: &str, port: u16, wanted: [(&str, &str); 2]) -> Result<()> {
     until(&format!("{wanted:?} at {to}:{port}"), DEFAULT_TIMEOUT, || {
         for (source, wanted) in wanted {
-            let heard = connect_from(fixture, source, to, port)?;
-            ensure!(heard == wanted, "{source} hears {heard:?}");
+            let outcome = connect_from(fixture, source, to, port)?;
+            ensure!(outcome == wanted, "{source} gets {outcome:?}");
         }
         Ok(Some(()))
     })?;
     Ok(())
 }
 
-fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
+fn only_allowed_clients_connect(fixture: &Fixture) -> Result<()> {
     let space = fixture.cluster.client.space();
     let own = fixture.cluster.client.address().to_string();
     network::configure(space, &[format!("address replace {OTHER}/24 dev eth0")])?;
@@ -72,13 +69,13 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
     let drops = fixture.node(1).skep(&["net", "drops"])?;
     ensure!(drops.contains("NotAllowed"), "{drops}");
     let addresses = |source| vec![source, targets[0].as_str(), BROADCAST];
-    no_trick_is_a_way_around(
+    crafted_packets_do_not_bypass(
         fixture,
         PORT,
         [own.as_str(), OTHER].map(addresses),
         "fragments plain tags",
     )?;
-    what_runs_in_the_swarm_may(fixture)?;
+    swarm_internal_clients_are_allowed(fixture)?;
     // The default applies only to services without the label.
     manager.skep(&["ingress", "allow", OTHER])?;
     let first = &targets[0];
@@ -93,12 +90,12 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
     let set = |change: &[&str]| manager.docker_ok(&[&update[..], change, &["fenced"]].concat());
     set(&["--label-rm", "skep.ingress.allow"])?;
     expect(fixture, first, PORT, [(&own, "timeout"), (OTHER, OTHER)])?;
-    a_vpn_is_no_way_around(fixture)?;
+    vpn_does_not_bypass(fixture)?;
     set(&["--label-add", "skep.ingress.allow=all"])?;
     expect(fixture, first, PORT, [(&own, &own), (OTHER, OTHER)])?;
     let shown = manager.skep(&["ingress", "allow"])?;
     ensure!(shown.contains("fenced") && shown.contains(OTHER), "{shown}");
-    ports_of_the_host_are_limited(fixture, &own)?;
+    host_ports_are_restricted(fixture, &own)?;
     manager.skep(&["ingress", "allow", "all"])?;
     expect(
         fixture,
@@ -115,14 +112,14 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
 
 /// `addresses` has the arguments of `tricks.py` for an allowed and for a blocked client. `ways` lists the
 /// tricks that reach the port.
-pub fn no_trick_is_a_way_around(
+pub fn crafted_packets_do_not_bypass(
     fixture: &Fixture,
     port: u16,
     addresses: [Vec<&str>; 2],
     ways: &str,
 ) -> Result<()> {
     let port = port.to_string();
-    let answered = |addresses: &[&str]| {
+    let reached = |addresses: &[&str]| {
         let script = ["python3", "-c", include_str!("tricks.py"), &port];
         fixture
             .cluster
@@ -130,21 +127,18 @@ pub fn no_trick_is_a_way_around(
             .exec(&[&script[..], addresses].concat())?
             .ok()
     };
-    until("answers to the client that is allowed", DEFAULT_TIMEOUT, || {
-        let answered = answered(&addresses[0])?;
-        ensure!(answered.trim() == ways, "{answered}");
+    until("responses to the client that is allowed", DEFAULT_TIMEOUT, || {
+        let reached = reached(&addresses[0])?;
+        ensure!(reached.trim() == ways, "{reached}");
         Ok(Some(()))
     })?;
-    let answered = answered(&addresses[1])?;
-    ensure!(
-        answered.trim().is_empty(),
-        "port {port} is reached by: {answered}"
-    );
+    let reached = reached(&addresses[1])?;
+    ensure!(reached.trim().is_empty(), "port {port} is reached by: {reached}");
     Ok(())
 }
 
 /// Checks a node's own processes, and a container that connects to another node.
-fn what_runs_in_the_swarm_may(fixture: &Fixture) -> Result<()> {
+fn swarm_internal_clients_are_allowed(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(1);
     let other = fixture.node(2).address();
     for to in [
@@ -162,7 +156,7 @@ fn what_runs_in_the_swarm_may(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn a_vpn_is_no_way_around(fixture: &Fixture) -> Result<()> {
+fn vpn_does_not_bypass(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(1).space()?;
     let client = fixture.cluster.client.space();
     let cable = format!("link add vpn0 type veth peer name vpn0 netns {}", node.init().pid);
@@ -178,15 +172,15 @@ fn a_vpn_is_no_way_around(fixture: &Fixture) -> Result<()> {
     for (networks, wanted) in [(VPN[0], true), (OTHER, false)] {
         limit(networks)?;
         until(&format!("{wanted} by the VPN"), DEFAULT_TIMEOUT, || {
-            let heard = answer(fixture, VPN[1], PORT)?;
-            ensure!((heard != "timeout") == wanted, "{heard}");
+            let outcome = connect_outcome(fixture, VPN[1], PORT)?;
+            ensure!((outcome != "timeout") == wanted, "{outcome}");
             Ok(Some(()))
         })?;
     }
     network::configure(client, &["link del vpn0".to_string()])
 }
 
-fn ports_of_the_host_are_limited(fixture: &Fixture, own: &str) -> Result<()> {
+fn host_ports_are_restricted(fixture: &Fixture, own: &str) -> Result<()> {
     let port = format!("mode=host,published={HOST_PORT},target=80");
     let udp = format!("{port},protocol=udp");
     let label = format!("skep.ingress.allow={own},{}", V6[0]);
@@ -219,7 +213,7 @@ fn ports_of_the_host_are_limited(fixture: &Fixture, own: &str) -> Result<()> {
     let addresses =
         [(own, V6[0]), (OTHER, V6[1])].map(|(v4, v6)| vec![v4, to.as_str(), BROADCAST, v6, V6[2]]);
     let ways = "broadcast fragments ipv6 ipv6-fragments ipv6-multicast ipv6-options plain tags";
-    no_trick_is_a_way_around(fixture, HOST_PORT, addresses, ways)?;
+    crafted_packets_do_not_bypass(fixture, HOST_PORT, addresses, ways)?;
     change("del", "")?;
     fixture.remove(&["hosted"])
 }

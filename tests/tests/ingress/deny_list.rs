@@ -10,7 +10,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Node, client, network, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::allow_list::{BROADCAST, OTHER, V6, expect, no_trick_is_a_way_around};
+use super::allow_list::{BROADCAST, OTHER, V6, crafted_packets_do_not_bypass, expect};
 use super::fixture::{ADDRESS, Fixture, PORT};
 
 pub const TESTS: &[Test<Fixture>] = &[("banned_clients_do_not_connect", banned_clients_do_not_connect)];
@@ -118,7 +118,7 @@ fn host_ports_are_closed_on_every_path(fixture: &Fixture, to: &str) -> Result<()
     let own = fixture.cluster.client.address().to_string();
     let addresses = [(&*own, V6[0]), (OTHER, V6[1])].map(|(v4, v6)| vec![v4, to, BROADCAST, v6, V6[2]]);
     let ways = "broadcast fragments ipv6 ipv6-fragments ipv6-multicast ipv6-options plain tags";
-    no_trick_is_a_way_around(fixture, HOST_PORT, addresses, ways)?;
+    crafted_packets_do_not_bypass(fixture, HOST_PORT, addresses, ways)?;
     change("del", "")
 }
 

@@ -18,21 +18,18 @@ pub const TESTS: &[Test<Fixture>] = &[
         a_zone_needs_port_53_on_every_node,
     ),
     (
-        "every_node_answers_for_a_zone_by_udp_tcp_and_tls",
-        every_node_answers_for_a_zone_by_udp_tcp_and_tls,
+        "every_node_serves_zone_over_udp_tcp_and_tls",
+        every_node_serves_zone_over_udp_tcp_and_tls,
     ),
     ("names_follow_services_and_nodes", names_follow_services_and_nodes),
+    ("dnsmasq_forwards_the_zone", dnsmasq_forwards_the_zone),
     (
-        "a_name_server_in_front_forwards_the_zone",
-        a_name_server_in_front_forwards_the_zone,
+        "idle_connections_do_not_block_clients",
+        idle_connections_do_not_block_clients,
     ),
     (
-        "a_crowd_of_idle_clients_keeps_nobody_out",
-        a_crowd_of_idle_clients_keeps_nobody_out,
-    ),
-    (
-        "a_flood_of_questions_disturbs_no_container",
-        a_flood_of_questions_disturbs_no_container,
+        "query_flood_does_not_affect_containers",
+        query_flood_does_not_affect_containers,
     ),
 ];
 
@@ -87,10 +84,10 @@ fn dig_response(status: &str, answers: &[&str]) -> DigResponse {
 
 /// Sends all queries, each a name and a type, over one transport: `+notcp`, `+tcp` or `+tls`.
 fn dig(
-    stage: &Fixture,
+    fixture: &Fixture,
     server: &str,
     options: &[&str],
-    questions: &[(&str, &str)],
+    queries: &[(&str, &str)],
 ) -> Result<Vec<DigResponse>> {
     let server = format!("@{server}");
     let mut words = vec![
@@ -103,8 +100,8 @@ fn dig(
         "+answer",
     ];
     words.extend(options);
-    words.extend(questions.iter().flat_map(|(name, kind)| [*name, *kind]));
-    let text = stage.cluster.client.exec(&words)?.ok()?;
+    words.extend(queries.iter().flat_map(|(name, kind)| [*name, *kind]));
+    let text = fixture.cluster.client.exec(&words)?.ok()?;
     let parts = text.split("->>HEADER<<-").skip(1).map(|part| {
         let status = part
             .split("status: ")
@@ -129,7 +126,7 @@ fn addresses(fixture: &Fixture, server: &str, name: &str, kind: &str) -> Result<
     let name = format!("{name}.{ZONE}");
     dig(fixture, server, &["+notcp"], &[(&name, kind)])?
         .pop()
-        .context("dig heard nothing")
+        .context("dig got no response")
 }
 
 /// Waits until every live node gives this response.
@@ -148,13 +145,13 @@ fn agreed(fixture: &Fixture, name: &str, wanted: &DigResponse) -> Result<()> {
     Ok(())
 }
 
-fn a_zone_needs_port_53_on_every_node(stage: &Fixture) -> Result<()> {
-    let manager = stage.leader()?;
-    let node = stage.node(5);
+fn a_zone_needs_port_53_on_every_node(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.leader()?;
+    let node = fixture.node(5);
     let own = node.address().to_string();
     let rival = node.start_testbox(&["names", "a.example 203.0.113.1", "--listen", &own])?;
     until("the other name server", DEFAULT_TIMEOUT, || {
-        dig(stage, &own, &["+notcp"], &[("a.example", "A")]).map(Some)
+        dig(fixture, &own, &["+notcp"], &[("a.example", "A")]).map(Some)
     })?;
     let error = manager.skep_output(&["dns", "zone", "add", ZONE])?.refused()?;
     for word in ["node5", "53/udp", &own, "skep-testbox", "nothing was changed"] {
@@ -162,19 +159,19 @@ fn a_zone_needs_port_53_on_every_node(stage: &Fixture) -> Result<()> {
     }
     drop(rival);
     let shown = manager.skep(&["dns", "zone", "ls"])?;
-    ensure!(shown.contains("no zone"), "{shown}");
+    ensure!(shown.contains("no DNS zones"), "{shown}");
     let error = manager.skep_output(&["dns", "zone", "add", "lan"])?.refused()?;
     ensure!(error.contains("use swarm.lan"), "{error}");
     Ok(())
 }
 
-fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(fixture: &Fixture) -> Result<()> {
+fn every_node_serves_zone_over_udp_tcp_and_tls(fixture: &Fixture) -> Result<()> {
     fixture.leader()?.skep(&["dns", "zone", "add", ZONE])?;
     let name = |front: &str| format!("{front}{ZONE}");
     let web = name("wEb.");
     let port = name("_http._tcp.web.");
     let nobody = name("nobody.");
-    let questions = [
+    let queries = [
         (web.as_str(), "A"),
         (&web, "AAAA"),
         (&port, "SRV"),
@@ -199,16 +196,16 @@ fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(fixture: &Fixture) -> Result
         .map(|node| node.address().to_string());
     for server in nodes.chain([ADDRESS.to_string()]) {
         for transport in ["+notcp", "+tcp", "+tls"] {
-            let found = dig(fixture, &server, &[transport], &questions)?;
+            let found = dig(fixture, &server, &[transport], &queries)?;
             ensure!(found == wanted, "{server} by {transport}: {found:?}");
         }
     }
     Ok(())
 }
 
-fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
-    let manager = stage.leader()?;
-    let [fourth, fifth] = [4, 5].map(|number| stage.node(number));
+fn names_follow_services_and_nodes(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.leader()?;
+    let [fourth, fifth] = [4, 5].map(|number| fixture.node(number));
     let v6 = "2001:db8:50::4";
     let configure = |word: &str| {
         let line = format!("address {word} {v6}/64 dev eth0");
@@ -244,35 +241,35 @@ fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
     manager.docker_ok(&words)?;
     let own = |node: &Node| node.address().to_string();
     agreed(
-        stage,
+        fixture,
         "db",
         &dig_response("NOERROR", &[&own(fourth), &own(fifth)]),
     )?;
     until("an IPv6 address", DEFAULT_TIMEOUT, || {
-        let found = addresses(stage, &own(fourth), "db", "AAAA")?;
+        let found = addresses(fixture, &own(fourth), "db", "AAAA")?;
         ensure!(found == dig_response("NOERROR", &[v6]), "{found:?}");
         Ok(Some(()))
     })?;
     configure("del")?;
     fifth.cut()?;
     until("one node less", DEFAULT_TIMEOUT, || {
-        let found = addresses(stage, &own(fourth), "db", "A")?;
+        let found = addresses(fixture, &own(fourth), "db", "A")?;
         ensure!(found == dig_response("NOERROR", &[&own(fourth)]), "{found:?}");
         Ok(Some(()))
     })?;
     fifth.heal()?;
     agreed(
-        stage,
+        fixture,
         "db",
         &dig_response("NOERROR", &[&own(fourth), &own(fifth)]),
     )?;
     manager.docker_ok(&["service", "rm", "db"])?;
-    agreed(stage, "db", &dig_response("NXDOMAIN", &[]))?;
+    agreed(fixture, "db", &dig_response("NXDOMAIN", &[]))?;
     // A shared port resolves to the floating IP, which may move.
-    stage.create("shop", 1, 8095, &[])?;
-    agreed(stage, "shop", &dig_response("NOERROR", &[ADDRESS]))?;
+    fixture.create("shop", 1, 8095, &[])?;
+    agreed(fixture, "shop", &dig_response("NOERROR", &[ADDRESS]))?;
     manager.docker_ok(&["service", "scale", "--detach", "shop=0"])?;
-    agreed(stage, "shop", &dig_response("NOERROR", &[]))?;
+    agreed(fixture, "shop", &dig_response("NOERROR", &[]))?;
     let update = ["service", "update", "--quiet", "--detach"];
     manager.docker_ok(
         &[
@@ -281,12 +278,12 @@ fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
         ]
         .concat(),
     )?;
-    agreed(stage, "shop", &dig_response("NXDOMAIN", &[]))?;
-    stage.remove(&["shop"])?;
-    let holder = stage.active_node(manager, ADDRESS)?.number();
-    stage.move_address(ADDRESS, stage.other_than(&[holder])?)?;
-    until("an answer of the new holder", DEFAULT_TIMEOUT, || {
-        let found = addresses(stage, ADDRESS, "web", "A")?;
+    agreed(fixture, "shop", &dig_response("NXDOMAIN", &[]))?;
+    fixture.remove(&["shop"])?;
+    let active = fixture.active_node(manager, ADDRESS)?.number();
+    fixture.move_address(ADDRESS, fixture.other_than(&[active])?)?;
+    until("an answer of the new active node", DEFAULT_TIMEOUT, || {
+        let found = addresses(fixture, ADDRESS, "web", "A")?;
         ensure!(found == dig_response("NOERROR", &[ADDRESS]), "{found:?}");
         Ok(Some(()))
     })?;
@@ -294,7 +291,7 @@ fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
 }
 
 /// With the lines of docs/guides/dns.md.
-fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
+fn dnsmasq_forwards_the_zone(fixture: &Fixture) -> Result<()> {
     let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/dns.md"))?;
     let lines = docs.lines().map(str::trim);
     let lines = lines.filter(|line| line.starts_with("server=/") || line.starts_with("rebind-domain-ok="));
@@ -307,7 +304,7 @@ fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
     let mut command = fixture.cluster.client.space().command("dnsmasq");
     command.args(["--keep-in-foreground", "--log-facility=-", &file]);
     let mut dnsmasq = command.stdin(Stdio::null()).spawn().context("start dnsmasq")?;
-    let answered = until("an answer of dnsmasq", DEFAULT_TIMEOUT, || {
+    let resolved = until("an answer of dnsmasq", DEFAULT_TIMEOUT, || {
         let name = format!("web.{ZONE}");
         let found = dig(fixture, "127.0.0.1", &["-p", "5353"], &[(&name, "A")])?;
         ensure!(found == [dig_response("NOERROR", &[ADDRESS])], "{found:?}");
@@ -319,10 +316,10 @@ fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
         nix::sys::signal::Signal::SIGTERM,
     )?;
     dnsmasq.wait()?;
-    answered.map(drop)
+    resolved.map(drop)
 }
 
-fn a_crowd_of_idle_clients_keeps_nobody_out(fixture: &Fixture) -> Result<()> {
+fn idle_connections_do_not_block_clients(fixture: &Fixture) -> Result<()> {
     const CROWD: &str = "192.168.50.128/27";
     let client = &fixture.cluster.client;
     let server = fixture.node(3).address().to_string();
@@ -332,25 +329,25 @@ fn a_crowd_of_idle_clients_keeps_nobody_out(fixture: &Fixture) -> Result<()> {
             .ok()
     };
     route("add")?;
-    let asked = client.exec(&["python3", "-c", include_str!("crowd.py"), &server, CROWD]);
+    let result = client.exec(&["python3", "-c", include_str!("crowd.py"), &server, CROWD]);
     route("del")?;
-    asked?.ok().map(drop)
+    result?.ok().map(drop)
 }
 
-fn a_flood_of_questions_disturbs_no_container(stage: &Fixture) -> Result<()> {
-    let manager = stage.leader()?;
+fn query_flood_does_not_affect_containers(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.leader()?;
     manager.docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
-    let place = ["--network", "inner", "--constraint", "node.hostname==node2"];
-    let tasks = stage.create("asking", 1, 8096, &place)?;
-    let node = stage.node(2);
+    let placement = ["--network", "inner", "--constraint", "node.hostname==node2"];
+    let tasks = fixture.create("asking", 1, 8096, &placement)?;
+    let node = fixture.node(2);
     let server = node.address().to_string();
-    let mut flood = stage.cluster.client.space().command("python3");
+    let mut flood = fixture.cluster.client.space().command("python3");
     let flood = flood
         .args(["-c", FLOOD, &server])
         .stdout(Stdio::piped())
         .spawn()?;
-    let mut asked = 0;
-    let ask = [
+    let mut queries = 0;
+    let query = [
         "exec",
         &tasks[0].id,
         "skep-testbox",
@@ -360,20 +357,23 @@ fn a_flood_of_questions_disturbs_no_container(stage: &Fixture) -> Result<()> {
         "1000",
     ];
     for _ in 0..10 {
-        node.docker_ok(&ask)?;
-        asked += 1;
+        node.docker_ok(&query)?;
+        queries += 1;
     }
     let output = flood.wait_with_output()?;
-    let stood: usize = String::from_utf8_lossy(&output.stdout).trim().parse()?;
-    println!("    {asked} answers inside; {stood} of 1000 idle connections stood");
-    ensure!((1..=32).contains(&stood), "{stood} connections of one client");
+    let kept_open: usize = String::from_utf8_lossy(&output.stdout).trim().parse()?;
+    println!("    {queries} answers inside; {kept_open} of 1000 idle connections stayed open");
+    ensure!(
+        (1..=32).contains(&kept_open),
+        "{kept_open} connections of one client"
+    );
     // A client with a normal query rate gets responses again.
     until("an answer after the flood", DEFAULT_TIMEOUT, || {
-        let found = addresses(stage, &server, "web", "A")?;
+        let found = addresses(fixture, &server, "web", "A")?;
         ensure!(found == dig_response("NOERROR", &[ADDRESS]), "{found:?}");
         Ok(Some(()))
     })?;
-    stage.remove(&["asking"])?;
+    fixture.remove(&["asking"])?;
     manager.docker_ok(&["network", "rm", "inner"])?;
     let removed = manager.skep(&["dns", "zone", "rm", ZONE])?;
     ensure!(removed.contains(ZONE), "{removed}");

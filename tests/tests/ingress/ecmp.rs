@@ -12,14 +12,14 @@ use super::fixture::Fixture;
 use super::sessions::{SessionGroup, check_sessions};
 
 pub const TESTS: &[Test<Fixture>] = &[(
-    "a_node_behind_a_router_dies_and_no_connection_with_it",
-    a_node_behind_a_router_dies_and_no_connection_with_it,
+    "connections_survive_death_of_ecmp_node",
+    connections_survive_death_of_ecmp_node,
 )];
 
 /// The time that a router needs to detect a dead node.
 const ROUTER_DETECTION_TIME: Duration = Duration::from_millis(800);
 
-fn a_node_behind_a_router_dies_and_no_connection_with_it(fixture: &Fixture) -> Result<()> {
+fn connections_survive_death_of_ecmp_node(fixture: &Fixture) -> Result<()> {
     fixture.create("behind", 4, 8091, &["--constraint", "node.hostname!=node5"])?;
     let router = Router::start(&fixture.cluster)?;
     // All nodes have the address, so nodes that were not dialed send the data that an idle client waits for.
@@ -30,7 +30,7 @@ fn a_node_behind_a_router_dies_and_no_connection_with_it(fixture: &Fixture) -> R
     router.spread(&three)?;
     let address = ANYCAST_ADDRESS.to_string();
     // A node learns of the address at its next check. Until then, its own stack responds.
-    until("answers that see the client", DEFAULT_TIMEOUT, || {
+    until("responses that see the client", DEFAULT_TIMEOUT, || {
         for reply in fixture
             .cluster
             .client

@@ -1,4 +1,4 @@
-//! Kills the node that holds a floating IP, and tests that the address answers again. In some cases the
+//! Kills the node that holds a floating IP, and tests that the address responds again. In some cases the
 //! leader dies too, or the service has just been scaled. Only connections to tasks on dead nodes may end.
 
 use std::collections::BTreeSet;
@@ -14,18 +14,12 @@ use super::fixture::{ADDRESS, Fixture, PORT, after, entry};
 use super::sessions::{SessionGroup, check_sessions, hosts_on};
 
 pub const TESTS: &[Test<Fixture>] = &[
+    ("failover_from_node_with_tasks", failover_from_node_with_tasks),
     (
-        "a_holder_that_runs_tasks_is_killed",
-        a_holder_that_runs_tasks_is_killed,
+        "failover_from_leader_and_second_node_at_once",
+        failover_from_leader_and_second_node_at_once,
     ),
-    (
-        "the_leader_and_another_holder_are_killed_at_once",
-        the_leader_and_another_holder_are_killed_at_once,
-    ),
-    (
-        "a_holder_is_killed_just_after_scaling",
-        a_holder_is_killed_just_after_scaling,
-    ),
+    ("failover_right_after_scaling", failover_right_after_scaling),
 ];
 
 /// The address of the second active node.
@@ -54,27 +48,27 @@ fn taken_over(
     fixture: &Fixture,
     address: &str,
     killed: (&[usize], u128),
-    answers: AvailabilityProbe,
-    heard: &[ArpClaim],
+    probe: AvailabilityProbe,
+    captured: &[ArpClaim],
 ) -> Result<()> {
     let (dead, killed_ms) = killed;
-    let answers = answers.finish()?;
-    let asked = fixture.other_than(dead)?;
-    let now = entry(asked, address)?;
-    let new = fixture.active_node(asked, address)?.number();
+    let report = probe.finish()?;
+    let observer = fixture.other_than(dead)?;
+    let now = entry(observer, address)?;
+    let new = fixture.active_node(observer, address)?.number();
     ensure!(!dead.contains(&new), "{now:?}");
-    let claims: Vec<&ArpClaim> = heard
+    let claims: Vec<&ArpClaim> = captured
         .iter()
         .filter(|claim| claim.address.to_string() == address)
         .collect();
     let first = claims
         .iter()
         .find(|claim| claim.unix_ms > killed_ms && claim.node().ok() == Some(new));
-    let first = first.with_context(|| format!("node{new} was not heard to have {address}: {claims:?}"))?;
+    let first = first.with_context(|| format!("node{new} sent no ARP claim for {address}: {claims:?}"))?;
     println!(
         "    {address}: silent for {} ms from {} after the kill; ARP of node{new} after {}; {}",
-        answers.longest_gap_ms,
-        after(answers.gap_began_unix_ms, killed_ms),
+        report.longest_gap_ms,
+        after(report.gap_began_unix_ms, killed_ms),
         after(first.unix_ms, killed_ms),
         now.reason.unwrap_or_default(),
     );
@@ -84,42 +78,45 @@ fn taken_over(
             .any(|claim| claim.announcement && claim.node().ok() == Some(new)),
         "node{new} announced nothing"
     );
-    ensure!(longest_overlap_ms(heard) < LEASE_MS, "two holders: {claims:?}");
-    ensure!(answers.longest_gap_ms < MAX_OUTAGE_MS, "{answers:?}");
+    ensure!(
+        longest_overlap_ms(captured) < LEASE_MS,
+        "two active nodes: {claims:?}"
+    );
+    ensure!(report.longest_gap_ms < MAX_OUTAGE_MS, "{report:?}");
     Ok(())
 }
 
-fn a_holder_that_runs_tasks_is_killed(stage: &Fixture) -> Result<()> {
-    let tasks = stage.wait_for_tasks("web", 6)?;
-    let leader = stage.leader()?.number();
+fn failover_from_node_with_tasks(fixture: &Fixture) -> Result<()> {
+    let tasks = fixture.wait_for_tasks("web", 6)?;
+    let leader = fixture.leader()?.number();
     let mut nodes = tasks.iter().map(|task| task.node);
     let number = nodes
         .find(|node| *node != leader)
         .context("all tasks run on the leader")?;
-    let victim = stage.node(number);
-    stage.move_address(ADDRESS, victim)?;
+    let victim = fixture.node(number);
+    fixture.move_address(ADDRESS, victim)?;
     let dead = hosts_on(&tasks, &[number]);
-    let crowd = SessionGroup::of_all_kinds(stage, &format!("{ADDRESS}:{PORT}"))?;
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
-    let answers = start_probe(stage, ADDRESS, PORT)?;
+    let crowd = SessionGroup::of_all_kinds(fixture, &format!("{ADDRESS}:{PORT}"))?;
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
+    let probe = start_probe(fixture, ADDRESS, PORT)?;
     std::thread::sleep(Duration::from_secs(1));
     let killed_ms = victim.kill_now()?;
     std::thread::sleep(SETTLE_TIME);
-    let heard = watching.finish()?;
-    taken_over(stage, ADDRESS, (&[number], killed_ms), answers, &heard)?;
+    let captured = watching.finish()?;
+    taken_over(fixture, ADDRESS, (&[number], killed_ms), probe, &captured)?;
     check_sessions(&crowd.stop()?, killed_ms, &dead)?;
-    let new = stage.active_node(stage.other_than(&[number])?, ADDRESS)?;
+    let new = fixture.active_node(fixture.other_than(&[number])?, ADDRESS)?;
     let now = entry(new, ADDRESS)?;
     // The new active node is its own predecessor if its lease has expired once.
     ensure!(
         [Some(victim.name()), Some(new.name())].contains(&now.previous.as_deref()),
         "{now:?}"
     );
-    stage.revive()
+    fixture.revive()
 }
 
 /// The leader holds one address, a worker the other; neither runs a task.
-fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result<()> {
+fn failover_from_leader_and_second_node_at_once(fixture: &Fixture) -> Result<()> {
     let leader = fixture.leader()?;
     leader.skep(&["floating-ip", "add", &format!("{SECOND_ADDRESS}/24")])?;
     fixture.move_address(ADDRESS, leader)?;
@@ -140,14 +137,14 @@ fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result
     let watching = fixture
         .watcher
         .watch(&[ADDRESS, SECOND_ADDRESS], Duration::from_secs(5))?;
-    let answers = [ADDRESS, SECOND_ADDRESS].map(|address| start_probe(fixture, address, 8081));
+    let probes = [ADDRESS, SECOND_ADDRESS].map(|address| start_probe(fixture, address, 8081));
     std::thread::sleep(Duration::from_secs(1));
     let dead = [leader.number(), 4];
     let killed_ms = fixture.cluster.kill_now(&dead)?;
     std::thread::sleep(SETTLE_TIME);
-    let heard = watching.finish()?;
-    for (address, answers) in [ADDRESS, SECOND_ADDRESS].into_iter().zip(answers) {
-        taken_over(fixture, address, (&dead, killed_ms), answers?, &heard)?;
+    let captured = watching.finish()?;
+    for (address, probe) in [ADDRESS, SECOND_ADDRESS].into_iter().zip(probes) {
+        taken_over(fixture, address, (&dead, killed_ms), probe?, &captured)?;
     }
     for crowd in crowds {
         check_sessions(&crowd?.stop()?, killed_ms, &BTreeSet::new())?;
@@ -161,7 +158,7 @@ fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result
 }
 
 /// A flow that is older than the table, and whose entry node is new.
-fn a_holder_is_killed_just_after_scaling(fixture: &Fixture) -> Result<()> {
+fn failover_right_after_scaling(fixture: &Fixture) -> Result<()> {
     let victim = fixture.node(5);
     let options = ["--constraint", "node.hostname!=node5"];
     fixture.create("scaled", 6, 8082, &options)?;
@@ -183,11 +180,11 @@ fn a_holder_is_killed_just_after_scaling(fixture: &Fixture) -> Result<()> {
     )?);
     manager.docker_ok(&["service", "scale", "-d", "scaled=6"])?;
     let six = fixture.wait_for_tasks("scaled", 6)?;
-    let answers = start_probe(fixture, ADDRESS, 8082)?;
+    let probe = start_probe(fixture, ADDRESS, 8082)?;
     let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(4))?;
     let killed_ms = victim.kill_now()?;
     std::thread::sleep(SETTLE_TIME);
-    taken_over(fixture, ADDRESS, (&[5], killed_ms), answers, &watching.finish()?)?;
+    taken_over(fixture, ADDRESS, (&[5], killed_ms), probe, &watching.finish()?)?;
     // Sessions of the task that was scaled away ended with it.
     let gone = seven.iter().filter(|task| !six.contains(task));
     let gone: BTreeSet<String> = gone.map(|task| task.hostname().to_string()).collect();

@@ -18,12 +18,12 @@ use super::fixture::{Fixture, PORT};
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_slow_node_is_not_dead", a_slow_node_is_not_dead),
     (
-        "names_lose_a_node_that_is_cut_off_and_find_it_again",
-        names_lose_a_node_that_is_cut_off_and_find_it_again,
+        "dns_drops_partitioned_node_and_restores_it",
+        dns_drops_partitioned_node_and_restores_it,
     ),
     (
-        "connects_find_a_living_task_when_a_node_dies",
-        connects_find_a_living_task_when_a_node_dies,
+        "connections_reach_live_tasks_when_a_node_dies",
+        connections_reach_live_tasks_when_a_node_dies,
     ),
 ];
 
@@ -51,13 +51,13 @@ fn changes(load: Background) -> Result<Vec<Resolution>> {
 }
 
 /// A service with a name, tasks on all nodes and a port of its own.
-fn named(stage: &Fixture) -> Result<Vec<TaskContainer>> {
-    let manager = stage.leader()?;
+fn named(fixture: &Fixture) -> Result<Vec<TaskContainer>> {
+    let manager = fixture.leader()?;
     if swarm::replicas(manager, "named").is_err() {
         manager.docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
-        stage.create("named", 5, 8084, &["--network", "inner"])?;
+        fixture.create("named", 5, 8084, &["--network", "inner"])?;
     }
-    stage.wait_for_tasks("named", 5)
+    fixture.wait_for_tasks("named", 5)
 }
 
 fn on(tasks: &[TaskContainer], node: usize) -> Result<&TaskContainer> {
@@ -89,14 +89,14 @@ fn a_slow_node_is_not_dead(fixture: &Fixture) -> Result<()> {
     std::thread::sleep(Duration::from_secs(4));
     drop(hogs);
     for watch in watches {
-        let answers = changes(watch?)?;
-        ensure!(answers.len() == 1, "the name changed: {answers:?}");
-        ensure!(answers[0].addresses.len() == 5, "{answers:?}");
+        let resolutions = changes(watch?)?;
+        ensure!(resolutions.len() == 1, "the name changed: {resolutions:?}");
+        ensure!(resolutions[0].addresses.len() == 5, "{resolutions:?}");
     }
     Ok(())
 }
 
-fn names_lose_a_node_that_is_cut_off_and_find_it_again(fixture: &Fixture) -> Result<()> {
+fn dns_drops_partitioned_node_and_restores_it(fixture: &Fixture) -> Result<()> {
     let tasks = named(fixture)?;
     let cut = fixture.node(4);
     let gone = address_of(cut, on(&tasks, 4)?)?;
@@ -111,13 +111,15 @@ fn names_lose_a_node_that_is_cut_off_and_find_it_again(fixture: &Fixture) -> Res
     let healed_ms = unix_ms();
     cut.heal()?;
     for watch in watches {
-        let answers = changes(watch?)?;
-        let lost = answers.iter().find(|answer| !answer.addresses.contains(&gone));
-        let lost = lost.with_context(|| format!("{gone} was never lost: {answers:?}"))?;
-        let back = answers
+        let resolutions = changes(watch?)?;
+        let lost = resolutions
             .iter()
-            .find(|answer| answer.unix_ms > healed_ms && answer.addresses.contains(&gone));
-        let back = back.with_context(|| format!("{gone} did not come back: {answers:?}"))?;
+            .find(|resolution| !resolution.addresses.contains(&gone));
+        let lost = lost.with_context(|| format!("{gone} was never lost: {resolutions:?}"))?;
+        let back = resolutions
+            .iter()
+            .find(|resolution| resolution.unix_ms > healed_ms && resolution.addresses.contains(&gone));
+        let back = back.with_context(|| format!("{gone} did not come back: {resolutions:?}"))?;
         println!(
             "    lost {} ms after the cut, back {} ms after it was repaired",
             lost.unix_ms.saturating_sub(cut_ms),
@@ -137,16 +139,16 @@ fn none_failed(what: &str, connected: &ConnectReport) -> Result<()> {
     Ok(())
 }
 
-fn connects_find_a_living_task_when_a_node_dies(stage: &Fixture) -> Result<()> {
-    let tasks = named(stage)?;
-    let victim = stage.node(5);
-    let witness = stage.node(2);
+fn connections_reach_live_tasks_when_a_node_dies(fixture: &Fixture) -> Result<()> {
+    let tasks = named(fixture)?;
+    let victim = fixture.node(5);
+    let witness = fixture.node(2);
     let task = on(&tasks, 2)?;
     let gone = address_of(victim, on(&tasks, 5)?)?;
     let length = Duration::from_secs(6);
     let watch = watch_name(witness, &task.name, "tasks.named", 5)?;
     let outside =
-        stage
+        fixture
             .cluster
             .client
             .start_connects(&format!("{}:{PORT}", witness.address()), 200, length)?;
@@ -155,20 +157,20 @@ fn connects_find_a_living_task_when_a_node_dies(stage: &Fixture) -> Result<()> {
     let killed_ms = victim.kill_now()?;
     none_failed("from outside", &outside.finish()?)?;
     none_failed("through the VIP", &inside.finish()?)?;
-    let answers = changes(watch)?;
-    let lost = answers
+    let resolutions = changes(watch)?;
+    let lost = resolutions
         .iter()
-        .find(|answer| answer.unix_ms > killed_ms && !answer.addresses.contains(&gone));
-    let lost = lost.with_context(|| format!("{gone} was never lost: {answers:?}"))?;
+        .find(|resolution| resolution.unix_ms > killed_ms && !resolution.addresses.contains(&gone));
+    let lost = lost.with_context(|| format!("{gone} was never lost: {resolutions:?}"))?;
     println!(
         "    out of the name {} ms after the kill",
         lost.unix_ms - killed_ms
     );
     ensure!(lost.unix_ms < killed_ms + MAX_DETECTION_MS);
-    stage.revive()?;
-    stage.remove(&["named"])?;
+    fixture.revive()?;
+    fixture.remove(&["named"])?;
     skep_tests::until("removal of the network", DEFAULT_TIMEOUT, || {
-        stage.leader()?.docker_ok(&["network", "rm", "inner"]).map(Some)
+        fixture.leader()?.docker_ok(&["network", "rm", "inner"]).map(Some)
     })?;
     Ok(())
 }

@@ -20,11 +20,11 @@ pub const ADDRESS: &str = "192.168.50.100";
 pub const PORT: u16 = 8080;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("an_address_is_held_and_answers", an_address_is_held_and_answers),
     (
-        "an_address_that_cannot_be_is_refused",
-        an_address_that_cannot_be_is_refused,
+        "floating_ip_is_assigned_and_responds",
+        floating_ip_is_assigned_and_responds,
     ),
+    ("invalid_floating_ip_is_refused", invalid_floating_ip_is_refused),
 ];
 
 /// A swarm with a floating IP and a service, and an ARP watcher.
@@ -81,26 +81,26 @@ impl Fixture {
         self.named(&leader.with_context(|| format!("no leader: {rows:?}"))?[0])
     }
 
-    /// Returns the node that holds the address, as `asked` sees it. Fails if no node does.
-    pub fn active_node(&self, asked: &Node, address: &str) -> Result<&Node> {
-        let entry = entry(asked, address)?;
-        self.named(entry.holder.as_deref().context("nobody holds it")?)
+    /// Returns the node that holds the address, as `observer` sees it. Fails if no node does.
+    pub fn active_node(&self, observer: &Node, address: &str) -> Result<&Node> {
+        let entry = entry(observer, address)?;
+        self.named(entry.holder.as_deref().context("no active node")?)
     }
 
     /// Moves the address and waits until everybody knows.
     pub fn move_address(&self, address: &str, to: &Node) -> Result<()> {
-        let asked = self.leader()?;
-        asked.skep(&["floating-ip", "move", address, "--to", to.name()])?;
+        let observer = self.leader()?;
+        observer.skep(&["floating-ip", "move", address, "--to", to.name()])?;
         self.wait_for_agreement(address, to.number())
     }
 
-    /// Waits until every living node sees `number` as the holder.
+    /// Waits until every living node sees `number` as the active node.
     pub fn wait_for_agreement(&self, address: &str, number: usize) -> Result<()> {
-        until("agreement on the holder", DEFAULT_TIMEOUT, || {
+        until("agreement on the active node", DEFAULT_TIMEOUT, || {
             for node in self.cluster.live_nodes() {
-                let holder = self.active_node(node, address)?;
-                if holder.number() != number {
-                    bail!("{} sees {}", node.name(), holder.name());
+                let active = self.active_node(node, address)?;
+                if active.number() != number {
+                    bail!("{} sees {}", node.name(), active.name());
                 }
             }
             Ok(Some(()))
@@ -233,13 +233,13 @@ impl Fixture {
 
     /// Waits until all nodes are Ready and each sees that the address is held.
     pub fn wait_until_healthy(&self) -> Result<()> {
-        let asked = self.other_than(&[])?;
-        swarm::wait_for_nodes(asked, self.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
-        until("a holder that all nodes see", DEFAULT_TIMEOUT, || {
-            let holder = self.active_node(asked, ADDRESS)?.number();
+        let observer = self.other_than(&[])?;
+        swarm::wait_for_nodes(observer, self.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
+        until("an active node that all nodes see", DEFAULT_TIMEOUT, || {
+            let active = self.active_node(observer, ADDRESS)?.number();
             for node in self.cluster.live_nodes() {
                 ensure!(
-                    self.active_node(node, ADDRESS)?.number() == holder,
+                    self.active_node(node, ADDRESS)?.number() == active,
                     "{}",
                     node.name()
                 );
@@ -249,10 +249,10 @@ impl Fixture {
         Ok(())
     }
 
-    /// Waits until the client gets an answer from `address:port`.
+    /// Waits until the client gets a response from `address:port`.
     pub fn wait_for_response(&self, address: &str, port: u16) -> Result<()> {
         let url = format!("http://{address}:{port}/");
-        until(&format!("an answer of {url}"), DEFAULT_TIMEOUT, || {
+        until(&format!("a response from {url}"), DEFAULT_TIMEOUT, || {
             let reply = &self.cluster.client.get(&url, 1)?[0];
             reply.server_info().map(|_| Some(()))
         })?;
@@ -260,9 +260,9 @@ impl Fixture {
     }
 }
 
-/// Returns the address's entry as the node `asked` reports it.
-pub fn entry(asked: &Node, address: &str) -> Result<Entry> {
-    let text = asked.skep(&["floating-ip", "ls", "-o", "json"])?;
+/// Returns the address's entry as the node `observer` reports it.
+pub fn entry(observer: &Node, address: &str) -> Result<Entry> {
+    let text = observer.skep(&["floating-ip", "ls", "-o", "json"])?;
     let entries: Vec<Entry> = serde_json::from_str(&text).with_context(|| text.clone())?;
     let found = entries
         .into_iter()
@@ -275,51 +275,51 @@ pub fn after(unix_ms: u128, killed: u128) -> String {
     format!("{} ms", unix_ms as i128 - killed as i128)
 }
 
-fn an_address_is_held_and_answers(stage: &Fixture) -> Result<()> {
-    let node = stage.node(1);
+fn floating_ip_is_assigned_and_responds(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     node.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
-    let (entry, took) = until("a holder", DEFAULT_TIMEOUT, || {
+    let (entry, took) = until("an active node", DEFAULT_TIMEOUT, || {
         let entry = entry(node, ADDRESS)?;
         Ok(entry.holder.is_some().then_some(entry))
     })?;
     println!("    held after {took:.1?}: {entry:?}");
     let since = entry.since.as_deref().unwrap_or_default();
     ensure!(since.contains('T'), "{entry:?}");
-    // In a new swarm, the first holder may hand the address over to its preferred node at any moment.
+    // In a new swarm, the first active node may hand the address over to its preferred node at any moment.
     let first = match entry.reason.as_deref() {
-        Some("first holder") => entry.holder.as_deref(),
+        Some("first assignment") => entry.holder.as_deref(),
         reason => reason.and_then(|reason| reason.strip_prefix("handed over by ")),
     };
-    stage.named(first.with_context(|| format!("no first holder: {entry:?}"))?)?;
-    until("agreement on the holder", DEFAULT_TIMEOUT, || {
-        let holder = stage.active_node(node, ADDRESS)?.name();
-        for other in stage.cluster.live_nodes() {
-            let seen = stage.active_node(other, ADDRESS)?.name();
-            ensure!(seen == holder, "{} sees {seen}, not {holder}", other.name());
+    fixture.named(first.with_context(|| format!("no first assignment: {entry:?}"))?)?;
+    until("agreement on the active node", DEFAULT_TIMEOUT, || {
+        let active = fixture.active_node(node, ADDRESS)?.name();
+        for other in fixture.cluster.live_nodes() {
+            let seen = fixture.active_node(other, ADDRESS)?.name();
+            ensure!(seen == active, "{} sees {seen}, not {active}", other.name());
         }
         Ok(Some(()))
     })?;
-    stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
-    stage.wait_for_response(ADDRESS, PORT)?;
+    fixture.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
+    fixture.wait_for_response(ADDRESS, PORT)?;
     // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the
     // address after it has responded for five seconds, which may be now.
-    let before = stage.active_node(node, ADDRESS)?.number();
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(1))?;
+    let before = fixture.active_node(node, ADDRESS)?.number();
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(1))?;
     let ping = ["busybox", "ping", "-c", "2", "-W", "1", ADDRESS];
     ensure!(
-        stage.cluster.client.exec(&ping)?.success(),
+        fixture.cluster.client.exec(&ping)?.success(),
         "no echo of {ADDRESS}"
     );
-    let heard = watching.finish()?;
-    let after = stage.active_node(node, ADDRESS)?.number();
-    ensure!(!heard.is_empty(), "nobody answers ARP");
-    for claim in heard {
+    let claims = watching.finish()?;
+    let after = fixture.active_node(node, ADDRESS)?.number();
+    ensure!(!claims.is_empty(), "nobody answers ARP");
+    for claim in claims {
         ensure!([before, after].contains(&claim.node()?), "{claim:?}");
     }
     Ok(())
 }
 
-fn an_address_that_cannot_be_is_refused(fixture: &Fixture) -> Result<()> {
+fn invalid_floating_ip_is_refused(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(2);
     let add = ["floating-ip", "add"];
     for (address, word) in [

@@ -1,5 +1,5 @@
 //! Tests that a planned move of a floating IP loses no packet or connection. The tests cause the move by
-//! running `skep floating-ip move`, stopping the holder's agent, or draining the holder.
+//! running `skep floating-ip move`, stopping the active node's agent, or draining the active node.
 
 use std::time::Duration;
 
@@ -15,20 +15,14 @@ use super::sessions::{SessionGroup, ensure_survived};
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_move_loses_nothing", a_move_loses_nothing),
-    (
-        "an_agent_that_is_stopped_hands_over",
-        an_agent_that_is_stopped_hands_over,
-    ),
-    (
-        "a_node_that_is_drained_hands_over",
-        a_node_that_is_drained_hands_over,
-    ),
+    ("stopped_agent_hands_over", stopped_agent_hands_over),
+    ("drained_node_hands_over", drained_node_hands_over),
 ];
 
 /// Every request must get a response while `change` takes the address from its active node. Returns the new
 /// active node.
 fn assert_lossless<'a>(
-    stage: &'a Fixture,
+    fixture: &'a Fixture,
     from: &Node,
     port: u16,
     change: impl FnOnce() -> Result<()>,
@@ -39,30 +33,30 @@ fn assert_lossless<'a>(
         (SessionKind::Stream, 5, 0),
         (SessionKind::Udp, 5, 10),
     ];
-    let crowd = SessionGroup::start(stage, &format!("{ADDRESS}:{port}"), &kinds)?;
-    let answers = start_probe(stage, ADDRESS, port)?;
+    let crowd = SessionGroup::start(fixture, &format!("{ADDRESS}:{port}"), &kinds)?;
+    let probe = start_probe(fixture, ADDRESS, port)?;
     std::thread::sleep(Duration::from_millis(500));
     change()?;
-    let asked = stage.other_than(&[from.number()])?;
-    let (new, took) = until("another holder", DEFAULT_TIMEOUT, || {
-        let holder = stage.active_node(asked, ADDRESS)?;
-        Ok((holder.number() != from.number()).then_some(holder))
+    let observer = fixture.other_than(&[from.number()])?;
+    let (new, took) = until("another active node", DEFAULT_TIMEOUT, || {
+        let active = fixture.active_node(observer, ADDRESS)?;
+        Ok((active.number() != from.number()).then_some(active))
     })?;
-    let answers = answers.finish()?;
+    let report = probe.finish()?;
     println!(
         "    {} to {} seen {took:.1?} later ({}): longest silence {} ms, {} of {} answered",
         from.name(),
         new.name(),
-        entry(asked, ADDRESS)?.reason.unwrap_or_default(),
-        answers.longest_gap_ms,
-        answers.answered,
-        answers.asked
+        entry(observer, ADDRESS)?.reason.unwrap_or_default(),
+        report.longest_gap_ms,
+        report.answered,
+        report.asked
     );
     let sessions = crowd.stop()?;
     let slowest = sessions.iter().map(|session| session.longest_gap_ms).max();
     println!("    the longest gap of a session: {} ms", slowest.unwrap_or(0));
     ensure_survived(&sessions.iter().collect::<Vec<_>>())?;
-    ensure!(answers.answered == answers.asked, "{answers:?}");
+    ensure!(report.answered == report.asked, "{report:?}");
     Ok(new)
 }
 
@@ -86,7 +80,7 @@ fn a_move_loses_nothing(fixture: &Fixture) -> Result<()> {
 }
 
 /// The node's own tasks keep serving meanwhile, through any entry node.
-fn an_agent_that_is_stopped_hands_over(fixture: &Fixture) -> Result<()> {
+fn stopped_agent_hands_over(fixture: &Fixture) -> Result<()> {
     let from = fixture.node(4);
     fixture.create("staying", 5, 8083, &["--replicas-max-per-node", "1"])?;
     fixture.move_address(ADDRESS, from)?;
@@ -98,7 +92,7 @@ fn an_agent_that_is_stopped_hands_over(fixture: &Fixture) -> Result<()> {
 }
 
 /// The node's tasks move as well, so the requests go to a service that runs elsewhere.
-fn a_node_that_is_drained_hands_over(fixture: &Fixture) -> Result<()> {
+fn drained_node_hands_over(fixture: &Fixture) -> Result<()> {
     let from = fixture.node(5);
     fixture.create("staying", 2, 8083, &["--constraint", "node.hostname!=node5"])?;
     fixture.move_address(ADDRESS, from)?;

@@ -14,16 +14,16 @@ use super::fixture::{ADDRESS, Fixture, after, entry};
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
-        "a_holder_that_hears_nobody_gives_up_by_itself",
-        a_holder_that_hears_nobody_gives_up_by_itself,
+        "isolated_active_node_releases_the_address",
+        isolated_active_node_releases_the_address,
     ),
     (
-        "a_holder_that_was_cut_off_returns_without_a_second_answer",
-        a_holder_that_was_cut_off_returns_without_a_second_answer,
+        "partitioned_active_node_rejoins_without_conflict",
+        partitioned_active_node_rejoins_without_conflict,
     ),
     (
-        "a_holder_whose_agent_stands_still_falls_silent",
-        a_holder_whose_agent_stands_still_falls_silent,
+        "active_node_with_paused_agent_stops_arp_replies",
+        active_node_with_paused_agent_stops_arp_replies,
     ),
 ];
 
@@ -31,15 +31,15 @@ pub const TESTS: &[Test<Fixture>] = &[
 /// one lease.
 const MAX_RELEASE_MS: u128 = 3_000;
 
-pub fn last_of(heard: &[ArpClaim], node: &Node) -> Option<u128> {
-    let of_node = heard
+pub fn last_of(claims: &[ArpClaim], node: &Node) -> Option<u128> {
+    let of_node = claims
         .iter()
         .filter(|claim| claim.node().ok() == Some(node.number()));
     of_node.map(|claim| claim.unix_ms).max()
 }
 
-fn first_other(heard: &[ArpClaim], node: &Node, since: u128) -> Option<u128> {
-    let others = heard
+fn first_other(claims: &[ArpClaim], node: &Node, since: u128) -> Option<u128> {
+    let others = claims
         .iter()
         .filter(|claim| claim.unix_ms >= since && claim.node().is_ok_and(|number| number != node.number()));
     others.map(|claim| claim.unix_ms).min()
@@ -47,96 +47,105 @@ fn first_other(heard: &[ArpClaim], node: &Node, since: u128) -> Option<u128> {
 
 /// The node's probes are lost in both directions, but ARP still reaches it, so any ARP reply from it would be
 /// seen.
-fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Fixture) -> Result<()> {
-    let holder = stage.node(4);
-    stage.move_address(ADDRESS, holder)?;
+fn isolated_active_node_releases_the_address(fixture: &Fixture) -> Result<()> {
+    let active = fixture.node(4);
+    fixture.move_address(ADDRESS, active)?;
     let rules = "add table inet deaf; \
         add chain inet deaf in { type filter hook input priority -300; udp dport 7946 drop; }; \
         add chain inet deaf out { type filter hook output priority -300; udp dport 7946 drop; }";
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(6))?;
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(6))?;
     std::thread::sleep(Duration::from_millis(500));
     let cut_ms = skep_tests::client::unix_ms();
-    holder.exec(&["nft", rules])?.ok()?;
-    let (other, _) = until("another holder", DEFAULT_TIMEOUT, || {
-        let seen = stage.active_node(stage.other_than(&[4])?, ADDRESS)?;
+    active.exec(&["nft", rules])?.ok()?;
+    let (other, _) = until("another active node", DEFAULT_TIMEOUT, || {
+        let seen = fixture.active_node(fixture.other_than(&[4])?, ADDRESS)?;
         Ok((seen.number() != 4).then_some(seen))
     })?;
     std::thread::sleep(Duration::from_millis(1500));
-    let alone = entry(holder, ADDRESS)?;
-    ensure!(alone.holder.as_deref() != Some(holder.name()), "{alone:?}");
+    let alone = entry(active, ADDRESS)?;
+    ensure!(alone.holder.as_deref() != Some(active.name()), "{alone:?}");
     let healed_ms = skep_tests::client::unix_ms();
-    holder.exec(&["nft", "delete table inet deaf"])?.ok()?;
-    let heard = watching.finish()?;
-    let last = heard
+    active.exec(&["nft", "delete table inet deaf"])?.ok()?;
+    let claims = watching.finish()?;
+    let last = claims
         .iter()
         .filter(|claim| claim.unix_ms < healed_ms && claim.node().ok() == Some(4))
         .map(|claim| claim.unix_ms)
         .max()
-        .context("the holder was never heard")?;
-    let first = first_other(&heard, holder, cut_ms).context("no other node was heard")?;
+        .context("no ARP claim from the active node")?;
+    let first = first_other(&claims, active, cut_ms).context("no ARP claim from another node")?;
     println!(
-        "    silent {} after the cut, {} answers from {}; the longest overlap {} ms",
+        "    silent {} after the cut, {} replies from {}; the longest overlap {} ms",
         after(last, cut_ms),
         other.name(),
         after(first, cut_ms),
-        longest_overlap_ms(&heard)
+        longest_overlap_ms(&claims)
     );
-    ensure!(last < cut_ms + MAX_RELEASE_MS, "it went on answering: {heard:?}");
-    ensure!(longest_overlap_ms(&heard) < LEASE_MS, "two holders: {heard:?}");
-    stage.wait_until_healthy()
+    ensure!(
+        last < cut_ms + MAX_RELEASE_MS,
+        "it kept replying to ARP: {claims:?}"
+    );
+    ensure!(
+        longest_overlap_ms(&claims) < LEASE_MS,
+        "two active nodes: {claims:?}"
+    );
+    fixture.wait_until_healthy()
 }
 
-fn a_holder_that_was_cut_off_returns_without_a_second_answer(stage: &Fixture) -> Result<()> {
-    let holder = stage.node(5);
-    stage.move_address(ADDRESS, holder)?;
+fn partitioned_active_node_rejoins_without_conflict(fixture: &Fixture) -> Result<()> {
+    let active = fixture.node(5);
+    fixture.move_address(ADDRESS, active)?;
     for behind in [false, true] {
-        let holder = stage.active_node(stage.node(1), ADDRESS)?;
-        let asked = stage.other_than(&[holder.number()])?;
-        let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(6))?;
+        let active = fixture.active_node(fixture.node(1), ADDRESS)?;
+        let observer = fixture.other_than(&[active.number()])?;
+        let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(6))?;
         if behind {
-            holder.cut_keeping_carrier()?;
+            active.cut_keeping_carrier()?;
         } else {
-            holder.cut()?;
+            active.cut()?;
         }
-        let (_, took) = until("another holder", DEFAULT_TIMEOUT, || {
-            let seen = stage.active_node(asked, ADDRESS)?;
-            Ok((seen.number() != holder.number()).then_some(()))
+        let (_, took) = until("another active node", DEFAULT_TIMEOUT, || {
+            let seen = fixture.active_node(observer, ADDRESS)?;
+            Ok((seen.number() != active.number()).then_some(()))
         })?;
         std::thread::sleep(Duration::from_secs(1));
         if behind {
-            holder.heal_keeping_carrier()?;
+            active.heal_keeping_carrier()?;
         } else {
-            holder.heal()?;
+            active.heal()?;
         }
-        let heard = watching.finish()?;
-        let overlap = longest_overlap_ms(&heard);
+        let claims = watching.finish()?;
+        let overlap = longest_overlap_ms(&claims);
         println!(
-            "    {} cut {}: another holder is seen after {took:.1?}, the longest overlap {overlap} ms",
-            holder.name(),
+            "    {} cut {}: another active node is seen after {took:.1?}, the longest overlap {overlap} ms",
+            active.name(),
             if behind { "behind its port" } else { "at its port" },
         );
-        ensure!(overlap < LEASE_MS, "two holders: {heard:?}");
-        stage.wait_until_healthy()?;
+        ensure!(overlap < LEASE_MS, "two active nodes: {claims:?}");
+        fixture.wait_until_healthy()?;
     }
     Ok(())
 }
 
 /// The lease expires in the kernel, without any action of the agent.
-fn a_holder_whose_agent_stands_still_falls_silent(fixture: &Fixture) -> Result<()> {
-    let holder = fixture.node(4);
-    fixture.move_address(ADDRESS, holder)?;
+fn active_node_with_paused_agent_stops_arp_replies(fixture: &Fixture) -> Result<()> {
+    let active = fixture.node(4);
+    fixture.move_address(ADDRESS, active)?;
     let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
     std::thread::sleep(Duration::from_millis(500));
     let stopped_ms = skep_tests::client::unix_ms();
-    holder.pause_agent(Duration::from_secs(3))?;
-    let heard = watching.finish()?;
-    let last = last_of(&heard, holder).context("the holder was never heard")?;
-    let first = first_other(&heard, holder, stopped_ms).context("no other node was heard")?;
+    active.pause_agent(Duration::from_secs(3))?;
+    let claims = watching.finish()?;
+    let last = last_of(&claims, active).context("no ARP claim from the active node")?;
+    let first = first_other(&claims, active, stopped_ms).context("no ARP claim from another node")?;
     println!(
-        "    silent {} after the agent stood still, another answers after {}",
+        "    silent {} after the agent stood still, another replies after {}",
         after(last, stopped_ms),
         after(first, stopped_ms)
     );
-    ensure!(longest_overlap_ms(&heard) < LEASE_MS, "two holders: {heard:?}");
+    ensure!(
+        longest_overlap_ms(&claims) < LEASE_MS,
+        "two active nodes: {claims:?}"
+    );
     fixture.wait_until_healthy()
 }

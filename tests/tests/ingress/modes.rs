@@ -14,12 +14,12 @@ use super::fixture::{ADDRESS, Fixture};
 pub const TESTS: &[Test<Fixture>] = &[
     ("bad_labels_are_refused", bad_labels_are_refused),
     (
-        "two_addresses_have_the_same_port_each_for_itself",
-        two_addresses_have_the_same_port_each_for_itself,
+        "two_addresses_publish_the_same_port_independently",
+        two_addresses_publish_the_same_port_independently,
     ),
     (
-        "a_local_port_is_answered_by_its_own_node_only",
-        a_local_port_is_answered_by_its_own_node_only,
+        "local_port_is_served_only_by_its_node",
+        local_port_is_served_only_by_its_node,
     ),
     (
         "a_direct_reply_does_not_pass_the_entry_node",
@@ -30,19 +30,19 @@ pub const TESTS: &[Test<Fixture>] = &[
         direct_replies_are_refused_where_the_network_drops_them,
     ),
     (
-        "a_port_of_the_host_sees_the_clients_address",
-        a_port_of_the_host_sees_the_clients_address,
+        "host_port_preserves_client_address",
+        host_port_preserves_client_address,
     ),
 ];
 
 const FIRST: &str = "192.168.50.110";
 const SECOND: &str = "192.168.50.111";
 
-fn add(stage: &Fixture, address: &str) -> Result<()> {
-    let manager = stage.leader()?;
+fn add(fixture: &Fixture, address: &str) -> Result<()> {
+    let manager = fixture.leader()?;
     manager.skep(&["floating-ip", "add", &format!("{address}/24")])?;
-    until("a holder", DEFAULT_TIMEOUT, || {
-        stage.active_node(manager, address).map(Some)
+    until("an active node", DEFAULT_TIMEOUT, || {
+        fixture.active_node(manager, address).map(Some)
     })?;
     Ok(())
 }
@@ -82,7 +82,7 @@ fn hosts(fixture: &Fixture, url: &str) -> Result<BTreeSet<String>> {
     Ok(client::count_by_host(&replies)?.into_keys().collect())
 }
 
-fn two_addresses_have_the_same_port_each_for_itself(fixture: &Fixture) -> Result<()> {
+fn two_addresses_publish_the_same_port_independently(fixture: &Fixture) -> Result<()> {
     let mut all = BTreeSet::new();
     for (address, name) in [(FIRST, "first"), (SECOND, "second")] {
         add(fixture, address)?;
@@ -116,8 +116,8 @@ fn two_addresses_have_the_same_port_each_for_itself(fixture: &Fixture) -> Result
     remove(fixture, SECOND)
 }
 
-fn a_local_port_is_answered_by_its_own_node_only(stage: &Fixture) -> Result<()> {
-    add(stage, FIRST)?;
+fn local_port_is_served_only_by_its_node(fixture: &Fixture) -> Result<()> {
+    add(fixture, FIRST)?;
     let label = format!("skep.ingress.address={FIRST}");
     let options = [
         "--label",
@@ -127,18 +127,18 @@ fn a_local_port_is_answered_by_its_own_node_only(stage: &Fixture) -> Result<()> 
         "--constraint",
         "node.hostname==node4",
     ];
-    let tasks = stage.create("near", 2, 8087, &options)?;
-    let (_, took) = until("a holder that has a task", DEFAULT_TIMEOUT, || {
-        let holder = stage.active_node(stage.node(1), FIRST)?;
-        Ok((holder.number() == 4).then_some(()))
+    let tasks = fixture.create("near", 2, 8087, &options)?;
+    let (_, took) = until("an active node that has a task", DEFAULT_TIMEOUT, || {
+        let active = fixture.active_node(fixture.node(1), FIRST)?;
+        Ok((active.number() == 4).then_some(()))
     })?;
     println!("    held by the node of the tasks after {took:.1?}");
-    stage.wait_for_response(FIRST, 8087)?;
+    fixture.wait_for_response(FIRST, 8087)?;
     let expected: BTreeSet<String> = tasks.iter().map(|task| task.hostname().to_string()).collect();
-    let seen = hosts(stage, &format!("http://{FIRST}:8087/"))?;
+    let seen = hosts(fixture, &format!("http://{FIRST}:8087/"))?;
     ensure!(seen == expected, "{seen:?}, not {expected:?}");
-    stage.remove(&["near"])?;
-    remove(stage, FIRST)?;
+    fixture.remove(&["near"])?;
+    remove(fixture, FIRST)?;
     // Without a dedicated address, each node serves its own tasks.
     let options = [
         "--label",
@@ -146,20 +146,20 @@ fn a_local_port_is_answered_by_its_own_node_only(stage: &Fixture) -> Result<()> 
         "--constraint",
         "node.hostname!=node1",
     ];
-    let tasks = stage.create("near", 4, 8087, &options)?;
-    for node in &stage.cluster.nodes {
+    let tasks = fixture.create("near", 4, 8087, &options)?;
+    for node in &fixture.cluster.nodes {
         let url = format!("http://{}:8087/", node.address());
         if node.number() == 1 {
-            let reply = &stage.cluster.client.get(&url, 1)?[0];
+            let reply = &fixture.cluster.client.get(&url, 1)?[0];
             ensure!(reply.error == "refused", "{reply:?}");
             continue;
         }
         let own = tasks.iter().filter(|task| task.node == node.number());
         let own: BTreeSet<String> = own.map(|task| task.hostname().to_string()).collect();
-        let seen = hosts(stage, &url)?;
+        let seen = hosts(fixture, &url)?;
         ensure!(seen == own, "{}: {seen:?}, not {own:?}", node.name());
     }
-    stage.remove(&["near"])
+    fixture.remove(&["near"])
 }
 
 fn sent(node: &Node) -> Result<u64> {
@@ -187,32 +187,32 @@ fn download(fixture: &Fixture, entry: &Node, port: u16) -> Result<(u64, u64)> {
     Ok((after - before, sessions.iter().map(|session| session.bytes).sum()))
 }
 
-fn a_direct_reply_does_not_pass_the_entry_node(stage: &Fixture) -> Result<()> {
-    let place = ["--constraint", "node.hostname==node4"];
-    stage.create("through", 1, 8088, &place)?;
-    let direct = [&["--label", "skep.ingress.mode=dsr"], &place[..]].concat();
-    stage.create("direct", 1, 8089, &direct)?;
-    let entry = stage.node(2);
+fn a_direct_reply_does_not_pass_the_entry_node(fixture: &Fixture) -> Result<()> {
+    let placement = ["--constraint", "node.hostname==node4"];
+    fixture.create("through", 1, 8088, &placement)?;
+    let direct = [&["--label", "skep.ingress.mode=dsr"], &placement[..]].concat();
+    fixture.create("direct", 1, 8089, &direct)?;
+    let entry = fixture.node(2);
     for port in [8088, 8089] {
-        stage.wait_for_response(&entry.address().to_string(), port)?;
+        fixture.wait_for_response(&entry.address().to_string(), port)?;
         let url = format!("http://{}:{port}/", entry.address());
-        let seen = stage.cluster.client.get(&url, 1)?[0].server_info()?;
+        let seen = fixture.cluster.client.get(&url, 1)?[0].server_info()?;
         ensure!(
-            seen.client == stage.cluster.client.address().to_string(),
+            seen.client == fixture.cluster.client.address().to_string(),
             "{seen:?}"
         );
     }
-    let (sent, got) = download(stage, entry, 8088)?;
+    let (sent, got) = download(fixture, entry, 8088)?;
     println!("    mesh: the client got {got} bytes, the entry node sent {sent}");
     ensure!(sent > got / 2);
-    let (sent, got) = download(stage, entry, 8089)?;
+    let (sent, got) = download(fixture, entry, 8089)?;
     println!("    dsr: the client got {got} bytes, the entry node sent {sent}");
     ensure!(sent < got / 2);
-    stage.remove(&["through", "direct"])
+    fixture.remove(&["through", "direct"])
 }
 
-fn direct_replies_are_refused_where_the_network_drops_them(stage: &Fixture) -> Result<()> {
-    let manager = stage.leader()?;
+fn direct_replies_are_refused_where_the_network_drops_them(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.leader()?;
     let create = [
         "service",
         "create",
@@ -228,7 +228,7 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Fixture) -> R
         "skep.ingress.mode=dsr",
         "skep-test",
     ];
-    stage.node(4).filter_sources(true)?;
+    fixture.node(4).filter_sources(true)?;
     let refused = until("a refusal of dsr", DEFAULT_TIMEOUT, || {
         let output = manager.docker(&create)?;
         if output.success() {
@@ -237,7 +237,7 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Fixture) -> R
         }
         output.refused().map(Some)
     });
-    stage.node(4).filter_sources(false)?;
+    fixture.node(4).filter_sources(false)?;
     let (error, took) = refused?;
     println!("    after {took:.1?}: {error}");
     for words in ["dsr does not work in this swarm", "from node4 do not arrive"] {
@@ -248,10 +248,10 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Fixture) -> R
         manager.docker_ok(&create).map(Some)
     })?;
     println!("    allowed {took:.1?} after the filter went");
-    stage.remove(&["direct"])
+    fixture.remove(&["direct"])
 }
 
-fn a_port_of_the_host_sees_the_clients_address(fixture: &Fixture) -> Result<()> {
+fn host_port_preserves_client_address(fixture: &Fixture) -> Result<()> {
     let manager = fixture.leader()?;
     manager.docker_ok(&[
         "service",

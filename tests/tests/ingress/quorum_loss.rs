@@ -13,24 +13,21 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture, entry};
 use super::sessions::{SessionGroup, check_sessions};
 
-pub const TESTS: &[Test<Fixture>] = &[(
-    "without_a_quorum_everything_that_runs_goes_on",
-    without_a_quorum_everything_that_runs_goes_on,
-)];
+pub const TESTS: &[Test<Fixture>] = &[("data_plane_survives_quorum_loss", data_plane_survives_quorum_loss)];
 
 /// How long there is no quorum. `SKEP_TEST_NO_QUORUM_S=600` for the ten minutes by hand.
 const NO_QUORUM: Duration = Duration::from_secs(40);
 
 fn no_quorum() -> Duration {
-    let asked = std::env::var("SKEP_TEST_NO_QUORUM_S");
-    asked
+    let configured = std::env::var("SKEP_TEST_NO_QUORUM_S");
+    configured
         .ok()
         .and_then(|text| text.parse().ok())
         .map_or(NO_QUORUM, Duration::from_secs)
 }
 
-fn without_a_quorum_everything_that_runs_goes_on(stage: &Fixture) -> Result<()> {
-    stage
+fn data_plane_survives_quorum_loss(fixture: &Fixture) -> Result<()> {
+    fixture
         .leader()?
         .docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
     // No task runs on the managers that die. Two run on one node, and one of these is killed later.
@@ -42,39 +39,39 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Fixture) -> Result<()> 
         "--constraint",
         "node.hostname!=node2",
     ];
-    let tasks = stage.create("lasting", 6, 8085, &options)?;
-    stage.move_address(ADDRESS, stage.node(1))?;
-    stage.wait_for_response(ADDRESS, 8085)?;
+    let tasks = fixture.create("lasting", 6, 8085, &options)?;
+    fixture.move_address(ADDRESS, fixture.node(1))?;
+    fixture.wait_for_response(ADDRESS, 8085)?;
     let kinds = [
         (SessionKind::Idle, 50, 0),
         (SessionKind::Echo, 20, 10),
         (SessionKind::Stream, 5, 0),
     ];
-    let crowd = SessionGroup::start(stage, &format!("{ADDRESS}:8085"), &kinds)?;
-    let begin = Instant::now();
-    let killed_ms = stage.cluster.kill_now(&[1, 2])?;
+    let crowd = SessionGroup::start(fixture, &format!("{ADDRESS}:8085"), &kinds)?;
+    let start = Instant::now();
+    let killed_ms = fixture.cluster.kill_now(&[1, 2])?;
     // The active node died together with the quorum.
-    let witness = stage.node(3);
-    let (holder, took) = until("another holder", DEFAULT_TIMEOUT, || {
-        let holder = stage.active_node(witness, ADDRESS)?;
-        Ok((![1, 2].contains(&holder.number())).then_some(holder))
+    let witness = fixture.node(3);
+    let (active, took) = until("another active node", DEFAULT_TIMEOUT, || {
+        let active = fixture.active_node(witness, ADDRESS)?;
+        Ok((![1, 2].contains(&active.number())).then_some(active))
     })?;
-    println!("    {} holds the address, seen after {took:.1?}", holder.name());
+    println!("    {} holds the address, seen after {took:.1?}", active.name());
     let mut round = 0;
-    while round < 2 || begin.elapsed() < no_quorum() {
-        all_answers(stage, &tasks[0])?;
+    while round < 2 || start.elapsed() < no_quorum() {
+        check_all_paths(fixture, &tasks[0])?;
         if round == 0 {
             let victim = tasks
                 .iter()
                 .find(|task| task.node == 4)
                 .context("no task on node4")?;
-            a_dead_container_leaves_the_tables(stage, victim)?;
+            a_dead_container_leaves_the_tables(fixture, victim)?;
         }
         if round == 1 {
-            an_agent_that_stops_hands_over(stage)?;
-            // Without a leader, only an answer shows that the new agent has started its DNS server.
+            an_agent_that_stops_hands_over(fixture)?;
+            // Without a leader, only a response shows that the new agent has started its DNS server.
             until("names after the restart", DEFAULT_TIMEOUT, || {
-                swarm::resolve(stage.node(tasks[0].node), &tasks[0].name, "lasting").map(Some)
+                swarm::resolve(fixture.node(tasks[0].node), &tasks[0].name, "lasting").map(Some)
             })?;
         }
         round += 1;
@@ -93,14 +90,14 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Fixture) -> Result<()> 
         .partition(|session| !dead.contains(&session.task));
     println!("    {} sessions of the container that was killed", on_dead.len());
     check_sessions(&crowd, killed_ms, &BTreeSet::new())?;
-    stage.revive()?;
-    stage.wait_for_tasks("lasting", 6)?;
-    stage.remove(&["lasting"])
+    fixture.revive()?;
+    fixture.wait_for_tasks("lasting", 6)?;
+    fixture.remove(&["lasting"])
 }
 
 /// Checks the ports through every live node and through the floating IP, and the names and the VIP from
 /// inside.
-fn all_answers(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
+fn check_all_paths(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
     let nodes = fixture
         .cluster
         .live_nodes()
@@ -118,37 +115,37 @@ fn all_answers(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
     Ok(())
 }
 
-/// The container must also leave the tables of other nodes, although only its own node can tell them. That
+/// The container must also leave the tables of other nodes, although only its own node can notify them. That
 /// node starts no replacement.
-fn a_dead_container_leaves_the_tables(stage: &Fixture, victim: &swarm::TaskContainer) -> Result<()> {
-    let tasks = swarm::containers(&stage.cluster, "lasting")?;
+fn a_dead_container_leaves_the_tables(fixture: &Fixture, victim: &swarm::TaskContainer) -> Result<()> {
+    let tasks = swarm::containers(&fixture.cluster, "lasting")?;
     let peer = tasks
         .iter()
         .find(|task| task.node == 5)
         .context("no task on node5")?;
-    let before = swarm::resolve(stage.node(5), &peer.name, "tasks.lasting")?;
-    stage.node(victim.node).engine(&["kill", &victim.id])?.ok()?;
+    let before = swarm::resolve(fixture.node(5), &peer.name, "tasks.lasting")?;
+    fixture.node(victim.node).engine(&["kill", &victim.id])?.ok()?;
     let (after, took) = until("a name without the dead container", DEFAULT_TIMEOUT, || {
-        let now = swarm::resolve(stage.node(5), &peer.name, "tasks.lasting")?;
+        let now = swarm::resolve(fixture.node(5), &peer.name, "tasks.lasting")?;
         Ok((now.len() + 1 == before.len()).then_some(now))
     })?;
     println!("    a dead container left the name of its peers after {took:.1?}");
     ensure!(after.is_subset(&before), "{after:?} of {before:?}");
     // The same holds for the rows and the VIP.
-    swarm::responding_hosts(stage.node(5), &peer.name, "http://lasting/", 40)?;
-    let url = format!("http://{}:8085/", stage.node(5).address());
-    let hosts = client::count_by_host(&stage.cluster.client.get(&url, 60)?)?;
+    swarm::responding_hosts(fixture.node(5), &peer.name, "http://lasting/", 40)?;
+    let url = format!("http://{}:8085/", fixture.node(5).address());
+    let hosts = client::count_by_host(&fixture.cluster.client.get(&url, 60)?)?;
     ensure!(!hosts.contains_key(victim.hostname()), "{hosts:?}");
     Ok(())
 }
 
-fn an_agent_that_stops_hands_over(stage: &Fixture) -> Result<()> {
-    let holder = stage.active_node(stage.node(3), ADDRESS)?;
-    holder.stop_agent(Signal::SIGTERM)?;
-    let asked = stage.other_than(&[holder.number()])?;
-    until("a new holder", DEFAULT_TIMEOUT, || {
-        Ok((stage.active_node(asked, ADDRESS)?.number() != holder.number()).then_some(()))
+fn an_agent_that_stops_hands_over(fixture: &Fixture) -> Result<()> {
+    let active = fixture.active_node(fixture.node(3), ADDRESS)?;
+    active.stop_agent(Signal::SIGTERM)?;
+    let observer = fixture.other_than(&[active.number()])?;
+    until("a new active node", DEFAULT_TIMEOUT, || {
+        Ok((fixture.active_node(observer, ADDRESS)?.number() != active.number()).then_some(()))
     })?;
-    println!("    then {:?}", entry(asked, ADDRESS)?);
-    holder.start_agent()
+    println!("    then {:?}", entry(observer, ADDRESS)?);
+    active.start_agent()
 }

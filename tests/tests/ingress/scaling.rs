@@ -1,5 +1,5 @@
-//! Tests on seven nodes that no connection ends when a service grows from 1 to 20 replicas, and the holder of
-//! its address then dies.
+//! Tests on seven nodes that no connection ends when a service grows from 1 to 20 replicas, and the active
+//! node of its address then dies.
 //!
 //! More than a minute must pass between the two steps. So each step is a test, and other tests with little
 //! load run between them.
@@ -21,9 +21,9 @@ pub const BEGIN: &[Test<Fixture>] = &[("flows_survive_scaling", |other| {
     swarm::wait_for_nodes(other.node(1), other.cluster.nodes.len(), DEFAULT_TIMEOUT).map(drop)
 })];
 
-pub const END: &[Test<()>] = &[("scaled_flows_survive_the_death_of_the_holder", |()| {
+pub const END: &[Test<()>] = &[("scaled_flows_survive_failover", |()| {
     let scaled = SCALED.lock().take();
-    kill_holder(scaled.map_or_else(scale, Ok)?)
+    kill_active_node(scaled.map_or_else(scale, Ok)?)
 })];
 
 static SCALED: Mutex<Option<Scaled>> = Mutex::new(None);
@@ -44,9 +44,9 @@ struct Scaled {
     floating: Vec<SessionGroup>,
     tasks: Vec<swarm::TaskContainer>,
     /// The number of the node that holds the address.
-    holder: usize,
+    active: usize,
     at: Instant,
-    stage: Fixture,
+    fixture: Fixture,
 }
 
 /// Removes the swarm if only the first step has run.
@@ -55,26 +55,30 @@ pub fn clean_up() {
 }
 
 fn scale() -> Result<Scaled> {
-    let stage = Fixture::build("scaling", 7, 1)?;
-    let manager = stage.leader()?;
+    let fixture = Fixture::build("scaling", 7, 1)?;
+    let manager = fixture.leader()?;
     manager.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
-    let mut tasks = stage.create("web", 1, PORT, &[])?;
+    let mut tasks = fixture.create("web", 1, PORT, &[])?;
     let first = tasks.first().context("no task")?.node;
-    let victim = stage.other_than(&[manager.number(), first])?;
-    stage.move_address(ADDRESS, victim)?;
-    stage.wait_for_response(ADDRESS, PORT)?;
+    let victim = fixture.other_than(&[manager.number(), first])?;
+    fixture.move_address(ADDRESS, victim)?;
+    fixture.wait_for_response(ADDRESS, PORT)?;
 
     let mut direct = Vec::new();
     let mut floating = Vec::new();
     for replicas in [3, 20] {
         direct.push(SessionGroup::start(
-            &stage,
+            &fixture,
             &format!("{}:{PORT}", manager.address()),
             &KINDS,
         )?);
-        floating.push(SessionGroup::start(&stage, &format!("{ADDRESS}:{PORT}"), &KINDS)?);
+        floating.push(SessionGroup::start(
+            &fixture,
+            &format!("{ADDRESS}:{PORT}"),
+            &KINDS,
+        )?);
         manager.docker_ok(&["service", "scale", "--detach", &format!("web={replicas}")])?;
-        tasks = stage.wait_for_tasks("web", replicas)?;
+        tasks = fixture.wait_for_tasks("web", replicas)?;
     }
     for crowd in direct {
         ensure_survived(&crowd.stop()?.iter().collect::<Vec<_>>())?;
@@ -82,21 +86,21 @@ fn scale() -> Result<Scaled> {
     Ok(Scaled {
         floating,
         tasks,
-        holder: victim.number(),
+        active: victim.number(),
         at: Instant::now(),
-        stage,
+        fixture,
     })
 }
 
-fn kill_holder(scaled: Scaled) -> Result<()> {
+fn kill_active_node(scaled: Scaled) -> Result<()> {
     std::thread::sleep(SETTLE_TIME.saturating_sub(scaled.at.elapsed()));
-    let stage = &scaled.stage;
-    let manager = stage.leader()?;
-    let victim = stage.node(scaled.holder);
-    stage.wait_for_agreement(ADDRESS, victim.number())?;
+    let fixture = &scaled.fixture;
+    let manager = fixture.leader()?;
+    let victim = fixture.node(scaled.active);
+    fixture.wait_for_agreement(ADDRESS, victim.number())?;
     victim.kill_now()?;
-    until("a new holder", DEFAULT_TIMEOUT, || {
-        Ok((stage.active_node(manager, ADDRESS)?.number() != victim.number()).then_some(()))
+    until("a new active node", DEFAULT_TIMEOUT, || {
+        Ok((fixture.active_node(manager, ADDRESS)?.number() != victim.number()).then_some(()))
     })?;
     let dead = hosts_on(&scaled.tasks, &[victim.number()]);
     for crowd in scaled.floating {

@@ -116,13 +116,14 @@ pub fn ensure_survived(sessions: &[&Session]) -> Result<()> {
         slow.count()
     );
     for session in sessions {
-        ensure!(session.changed == 0, "another task answered: {session:?}");
+        ensure!(session.changed == 0, "another task responded: {session:?}");
     }
     Ok(())
 }
 
 /// Whether the network has held up the session for long. A UDP session that got a response to every request
-/// has only waited for its server: all containers of a test share one CPU cgroup, and starve while many start.
+/// has only waited for its server: all containers of a test share one CPU cgroup, and starve while many
+/// start.
 fn is_stalled(session: &Session) -> bool {
     let is_lossless = session.kind == SessionKind::Udp && session.exchanges >= session.requests;
     session.longest_gap_ms >= MAX_GAP_MS && !is_lossless
@@ -143,7 +144,7 @@ fn ended_at_once(sessions: &[&Session], kind: SessionKind, killed_ms: u128) -> R
             SessionKind::Idle => ensure!(session.error == "reset", "not ended by a reset: {session:?}"),
             // This kind never sends, so it gets no reset.
             SessionKind::Stream => ensure!(!session.ok, "{session:?}"),
-            // The next task answers.
+            // The next task responds.
             SessionKind::Udp => ensure!(session.ok && session.changed > 0, "{session:?}"),
         }
     }

@@ -14,25 +14,25 @@ use super::fixture::{ADDRESS, Fixture, after, entry};
 use super::isolated_node::last_of;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("both_nodes_agree_on_a_holder", both_nodes_agree_on_a_holder),
     (
-        "a_node_without_its_gateway_gives_up",
-        a_node_without_its_gateway_gives_up,
+        "both_nodes_agree_on_the_active_node",
+        both_nodes_agree_on_the_active_node,
     ),
     (
-        "parted_nodes_both_hold_until_they_meet",
-        parted_nodes_both_hold_until_they_meet,
+        "node_without_gateway_releases_the_address",
+        node_without_gateway_releases_the_address,
     ),
     (
-        "the_node_that_is_left_takes_over",
-        the_node_that_is_left_takes_over,
+        "both_nodes_are_active_until_partition_heals",
+        both_nodes_are_active_until_partition_heals,
     ),
+    ("surviving_node_takes_over", surviving_node_takes_over),
 ];
 
 /// After they reconnect, both nodes may respond for one more lease. This is the hard limit.
 const MAX_OVERLAP_MS: u128 = 3_000;
 
-fn both_nodes_agree_on_a_holder(fixture: &Fixture) -> Result<()> {
+fn both_nodes_agree_on_the_active_node(fixture: &Fixture) -> Result<()> {
     fixture
         .node(1)
         .skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
@@ -44,14 +44,14 @@ fn other<'a>(fixture: &'a Fixture, node: &Node) -> &'a Node {
     fixture.node(3 - node.number())
 }
 
-/// Waits until `node` itself sees `holder`.
-fn sees(node: &Node, holder: Option<&str>) -> Result<()> {
+/// Waits until `node` itself sees `active`.
+fn sees(node: &Node, active: Option<&str>) -> Result<()> {
     until(
-        &format!("{} sees {holder:?}", node.name()),
+        &format!("{} sees {active:?}", node.name()),
         DEFAULT_TIMEOUT,
         || {
             let entry = entry(node, ADDRESS)?;
-            if entry.holder.as_deref() == holder {
+            if entry.holder.as_deref() == active {
                 return Ok(Some(()));
             }
             bail!("{entry:?}")
@@ -61,26 +61,26 @@ fn sees(node: &Node, holder: Option<&str>) -> Result<()> {
 }
 
 /// The node's interface has a carrier, but nothing is reachable through it.
-fn a_node_without_its_gateway_gives_up(fixture: &Fixture) -> Result<()> {
-    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
-    let other = other(fixture, holder);
+fn node_without_gateway_releases_the_address(fixture: &Fixture) -> Result<()> {
+    let active = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let other = other(fixture, active);
     let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(8))?;
     let cut_ms = client::unix_ms();
-    holder.cut_keeping_carrier()?;
+    active.cut_keeping_carrier()?;
     sees(other, Some(other.name()))?;
     // The node has given up the address, and cannot know which node holds it now.
-    until("the holder gives up", DEFAULT_TIMEOUT, || {
-        Ok((entry(holder, ADDRESS)?.holder.as_deref() != Some(holder.name())).then_some(()))
+    until("the active node releases the address", DEFAULT_TIMEOUT, || {
+        Ok((entry(active, ADDRESS)?.holder.as_deref() != Some(active.name())).then_some(()))
     })?;
     std::thread::sleep(Duration::from_secs(1));
-    holder.heal_keeping_carrier()?;
-    let heard = watching.finish()?;
-    let first = heard
+    active.heal_keeping_carrier()?;
+    let claims = watching.finish()?;
+    let first = claims
         .iter()
         .find(|claim| claim.unix_ms > cut_ms && claim.node().ok() == Some(other.number()));
-    let first = first.with_context(|| format!("{} was not heard", other.name()))?;
+    let first = first.with_context(|| format!("no ARP claim from {}", other.name()))?;
     println!(
-        "    {} answers {} after the cut",
+        "    {} replies {} after the cut",
         other.name(),
         after(first.unix_ms, cut_ms)
     );
@@ -88,7 +88,7 @@ fn a_node_without_its_gateway_gives_up(fixture: &Fixture) -> Result<()> {
 }
 
 /// Both nodes reach the gateway, so clients on either side have an active node.
-fn parted_nodes_both_hold_until_they_meet(fixture: &Fixture) -> Result<()> {
+fn both_nodes_are_active_until_partition_heals(fixture: &Fixture) -> Result<()> {
     let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(10))?;
     for node in &fixture.cluster.nodes {
         node.set_isolated(true)?;
@@ -102,31 +102,31 @@ fn parted_nodes_both_hold_until_they_meet(fixture: &Fixture) -> Result<()> {
         node.set_isolated(false)?;
     }
     fixture.wait_until_healthy()?;
-    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
-    let heard: Vec<ArpClaim> = watching.finish()?;
-    let yielded = last_of(&heard, other(fixture, holder)).context("only one node ever held it")?;
+    let active = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let claims: Vec<ArpClaim> = watching.finish()?;
+    let released = last_of(&claims, other(fixture, active)).context("only one node ever held it")?;
     println!(
-        "    the other node's last answer {} after they met",
-        after(yielded, met_ms)
+        "    the other node's last ARP reply {} after they met",
+        after(released, met_ms)
     );
-    ensure!(yielded < met_ms + MAX_OVERLAP_MS, "both go on: {heard:?}");
+    ensure!(released < met_ms + MAX_OVERLAP_MS, "both go on: {claims:?}");
     Ok(())
 }
 
-fn the_node_that_is_left_takes_over(fixture: &Fixture) -> Result<()> {
-    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
-    let left = other(fixture, holder);
+fn surviving_node_takes_over(fixture: &Fixture) -> Result<()> {
+    let active = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let left = other(fixture, active);
     let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
     std::thread::sleep(Duration::from_millis(500));
-    let killed_ms = holder.kill_now()?;
+    let killed_ms = active.kill_now()?;
     sees(left, Some(left.name()))?;
-    let heard = watching.finish()?;
-    let first = heard
+    let claims = watching.finish()?;
+    let first = claims
         .iter()
         .find(|claim| claim.unix_ms > killed_ms && claim.node().ok() == Some(left.number()));
-    let first = first.with_context(|| format!("{} was not heard", left.name()))?;
+    let first = first.with_context(|| format!("no ARP claim from {}", left.name()))?;
     println!(
-        "    {} answers {} after the kill",
+        "    {} replies {} after the kill",
         left.name(),
         after(first.unix_ms, killed_ms)
     );

@@ -1,8 +1,8 @@
 //! Installs Skep from a signed apt repository, with the commands in docs/guides/install.md. apt must refuse a
 //! changed package.
 //!
-//! `SKEP_REPOSITORY` names the folder. `cargo xtask test machines` makes one, and the folder `repository/` of
-//! a release works, too.
+//! `SKEP_REPOSITORY` names the directory. `cargo xtask test machines` makes one, and the directory
+//! `repository/` of a release works, too.
 
 use std::process::Command;
 
@@ -47,11 +47,11 @@ pub fn refuse_a_changed_package_and_install(machine: &Machine) -> Result<String>
 }
 
 fn serve(machine: &Machine) -> Result<()> {
-    let folder = std::env::var_os("SKEP_REPOSITORY").context("SKEP_REPOSITORY names no folder")?;
+    let dir = std::env::var_os("SKEP_REPOSITORY").context("SKEP_REPOSITORY names no directory")?;
     let archive = tempfile::NamedTempFile::new()?;
     let mut tar = Command::new("tar");
     tar.args(["--create", "--file"]).arg(archive.path());
-    tar.arg("--directory").arg(folder).args(["apt", "skep.asc"]);
+    tar.arg("--directory").arg(dir).args(["apt", "skep.asc"]);
     command::run(&mut tar, DEFAULT_TIMEOUT)?.ok()?;
     machine.put(archive.path(), "/root/repository.tar")?;
     machine.sh(SERVE)?;

@@ -25,7 +25,7 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Re
     machine.sh("systemctl enable --now firewalld")?;
     machine.sh(OWN_SOCKET)?;
     let output = install(machine, "/root/skep.deb")?;
-    expect_way_to_the_socket(machine, &output)?;
+    expect_socket_remedy(machine, &output)?;
     ensure!(output.contains("error firewall-ports"), "{output}");
     let closed = findings(machine)?;
     let [closed] = closed.as_slice() else {
@@ -47,18 +47,18 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Re
 
 /// Checks that the installation says that docker commands do not reach Skep, and names the file to change.
 /// Also checks that the change works.
-fn expect_way_to_the_socket(machine: &Machine, said: &str) -> Result<()> {
+fn expect_socket_remedy(machine: &Machine, output: &str) -> Result<()> {
     let remedy = format!(
         "write -H fd:// in place of -H unix:///var/run/docker.sock in {OPTIONS}, then run: skep docker-socket take"
     );
     ensure!(
-        said.contains("error docker-socket") && said.contains(&remedy),
-        "{said}"
+        output.contains("error docker-socket") && output.contains(&remedy),
+        "{output}"
     );
-    let last = said.lines().rfind(|line| line.contains("docker"));
+    let last = output.lines().rfind(|line| line.contains("docker"));
     ensure!(
         last.is_some_and(|line| line.ends_with("run: skep docker-socket take")),
-        "{said}"
+        "{output}"
     );
     machine.sh(&format!(
         "sed -i 's|unix:///var/run/docker.sock|fd://|' {OPTIONS} && skep docker-socket take && rm {OPTIONS}"
@@ -69,10 +69,10 @@ fn expect_way_to_the_socket(machine: &Machine, said: &str) -> Result<()> {
 /// What the doctor has to say about the firewall.
 fn findings(machine: &Machine) -> Result<Vec<Value>> {
     // The command fails if it finds an error.
-    let said = machine.run(&["skep", "doctor", "--output", "json"])?.stdout;
-    let mut answer: Value = serde_json::from_str(&said).with_context(|| said.clone())?;
-    let findings = answer["findings"].as_array_mut().map(std::mem::take);
-    let mut findings = findings.with_context(|| said.clone())?;
+    let output = machine.run(&["skep", "doctor", "--output", "json"])?.stdout;
+    let mut report: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
+    let findings = report["findings"].as_array_mut().map(std::mem::take);
+    let mut findings = findings.with_context(|| output.clone())?;
     findings.retain(|finding| {
         finding["id"]
             .as_str()
@@ -81,8 +81,8 @@ fn findings(machine: &Machine) -> Result<Vec<Value>> {
     Ok(findings)
 }
 
-pub fn firewalld_lets_containers_out(stage: &Fixture) -> Result<()> {
-    let machine = stage.machine(FIREWALLD_MACHINE);
+pub fn firewalld_lets_containers_out(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(FIREWALLD_MACHINE);
     let network = [
         "network",
         "create",
@@ -103,7 +103,7 @@ pub fn firewalld_lets_containers_out(stage: &Fixture) -> Result<()> {
         "sleep",
         "100000",
     ])?;
-    let outside = stage.machine(1);
+    let outside = fixture.machine(1);
     let server = [
         "run",
         "--detach",
@@ -151,7 +151,7 @@ pub fn firewalld_lets_containers_out(stage: &Fixture) -> Result<()> {
 }
 
 /// After Skep is gone.
-pub fn expect_forgotten(fixture: &Fixture) -> Result<()> {
+pub fn expect_rules_removed(fixture: &Fixture) -> Result<()> {
     let rules = fixture.machine(FIREWALLD_MACHINE).sh("nft list ruleset")?;
     ensure!(!rules.contains("skep"), "{rules}");
     Ok(())

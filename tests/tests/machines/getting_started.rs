@@ -13,7 +13,7 @@ use super::{DEFAULT_TIMEOUT, boot_bare, package};
 pub const TESTS: &[Test<Machines>] = &[("getting_started_works", getting_started_works)];
 
 const PAGE: &str = include_str!("../../../docs/getting-started.md");
-/// The page asks to repeat a command with this comment until its output has the text that follows.
+/// The page says to repeat a command with this comment until its output has the text that follows.
 const REPEAT: &str = "# repeat until it shows ";
 /// These commands only check something. They may fail briefly, because the test types faster than a person.
 const CHECKS: [&str; 2] = ["curl ", "skep test "];
@@ -86,8 +86,11 @@ fn switch_a_host_off(machines: &Machines, requests: &str, check: &str) -> Result
     wait_for_responses(machines, requests)?;
     let (active, _) = until("an active node", DEFAULT_TIMEOUT, || {
         let table = run(machines.machine(1), "skep floating-ip ls")?;
-        let holder = table.lines().nth(1).and_then(|row| row.split_whitespace().nth(1));
-        Ok(machines.all.iter().find(|machine| Some(machine.name()) == holder))
+        let active_node = table.lines().nth(1).and_then(|row| row.split_whitespace().nth(1));
+        Ok(machines
+            .all
+            .iter()
+            .find(|machine| Some(machine.name()) == active_node))
     })?;
     let remaining = machines.machine(active.number() % 3 + 1);
     active.cut_power()?;

@@ -60,20 +60,20 @@ fn main() -> ExitCode {
     if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
         return migrate_routing_mesh::run();
     }
-    let story = run_main_suite();
+    let main_suite = run_main_suite();
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
         println!("no earlier release has a tag here, so no upgrade from a release is tested");
-        return story;
+        return main_suite;
     };
     let upgrade = suite::run(
         || release_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
         release_upgrade::TESTS,
     );
-    suite::all([story, upgrade])
+    suite::all([main_suite, upgrade])
 }
 
 fn run_main_suite() -> ExitCode {
-    let story: Vec<Test<Fixture>> =
+    let main_suite: Vec<Test<Fixture>> =
         [migrate_by_hand::TO_SKEP, operations::TESTS, migrate_by_hand::BACK].concat();
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| {
@@ -88,9 +88,9 @@ fn run_main_suite() -> ExitCode {
                 &migrate_multi_host::tests(),
             )
         });
-        let story = suite::run(build, &story);
+        let main_suite = suite::run(build, &main_suite);
         match (beside.join(), hosts.join()) {
-            (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => story,
+            (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => main_suite,
             _ => ExitCode::FAILURE,
         }
     })
@@ -120,7 +120,7 @@ fn boot(memory: &[u64]) -> Result<Machines> {
 fn boot_bare(memory: &[u64]) -> Result<Machines> {
     /// The first boot makes the files that all machines share.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock();
+    let _guard = ONE_AT_A_TIME.lock();
     Machines::boot(memory)
 }
 

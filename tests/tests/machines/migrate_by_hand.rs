@@ -1,5 +1,5 @@
 //! Tests moving from Docker Swarm to Skep and back, with the commands in docs/guides/migrate-manually.md.
-//! Nothing may change before the user asks for it. Secrets, configs and volume data must survive. Purging the
+//! Nothing may change before the user requests it. Secrets, configs and volume data must survive. Purging the
 //! package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
@@ -25,10 +25,10 @@ const PAGE: &str = include_str!("../../../docs/guides/migrate-manually.md");
 
 /// The commands of one step of the page, as a script.
 fn step(heading: &str) -> Result<String> {
-    let begin = PAGE
+    let start = PAGE
         .find(heading)
         .with_context(|| format!("docs/guides/migrate-manually.md has no {heading:?}"))?;
-    let section = PAGE[begin + heading.len()..]
+    let section = PAGE[start + heading.len()..]
         .split("\n## ")
         .next()
         .unwrap_or_default();
@@ -134,11 +134,11 @@ fn expect_unchanged(machine: &Machine) -> Result<()> {
 }
 
 /// The machine whose user forgets to leave the swarm first.
-const FORGETFUL: usize = 3;
+const STILL_JOINED_MACHINE: usize = 3;
 
 /// Runs the commands with which a user removes Skep from a machine.
 fn leave(machine: &Machine) -> Result<()> {
-    if machine.number() == FORGETFUL {
+    if machine.number() == STILL_JOINED_MACHINE {
         removal_keeps_a_node(machine)?;
     } else {
         machine.docker_ok(&["swarm", "leave", "--force"])?;
@@ -166,18 +166,18 @@ fn removal_keeps_a_node(machine: &Machine) -> Result<()> {
     };
     let before = tasks()?;
     ensure!(!before.is_empty(), "no task runs");
-    let said = machine.run(&["apt-get", "remove", "--yes", "skep"])?.ok()?;
-    ensure!(said.contains("apt purge skep"), "{said}");
+    let output = machine.run(&["apt-get", "remove", "--yes", "skep"])?.ok()?;
+    ensure!(output.contains("apt purge skep"), "{output}");
     ensure!(tasks()? == before, "the removal stopped tasks");
     Ok(())
 }
 
 fn a_purge_leaves_nothing_behind(fixture: &Fixture) -> Result<()> {
-    leave(fixture.machine(FORGETFUL))?;
+    leave(fixture.machine(STILL_JOINED_MACHINE))?;
     // The others know that it has left.
     swarm::wait_for_nodes(fixture.machine(1), 2, DEFAULT_TIMEOUT)?;
     fixture.machines.on_all(|machine| match machine.number() {
-        FORGETFUL => Ok(()),
+        STILL_JOINED_MACHINE => Ok(()),
         _ => leave(machine),
     })?;
     let bare = fixture.bare.lock();
@@ -185,7 +185,7 @@ fn a_purge_leaves_nothing_behind(fixture: &Fixture) -> Result<()> {
         .as_ref()
         .context("the first test did not look at the machine")?;
     Inventory::capture(fixture.machine(3))?.expect_same(bare)?;
-    firewall::expect_forgotten(fixture)
+    firewall::expect_rules_removed(fixture)
 }
 
 fn dockers_own_swarm_works_again(fixture: &Fixture) -> Result<()> {

@@ -22,13 +22,13 @@ pub use self::swarm::{Swarm, allow_ssh, with_diagnostics};
 use crate::{DEFAULT_TIMEOUT, PRUNE};
 
 const TESTS: &[Test<Swarm>] = &[
-    ("three_hosts_move_under_requests", |swarm| {
+    ("three_hosts_migrate_under_load", |swarm| {
         swarm.with_diagnostics(under_requests)
     }),
-    ("three_hosts_go_back_with_their_changes", |swarm| {
-        swarm.with_diagnostics(back_with_changes)
+    ("three_hosts_roll_back_with_their_changes", |swarm| {
+        swarm.with_diagnostics(roll_back_with_changes)
     }),
-    ("three_hosts_go_on_or_back_after_power_cuts", |swarm| {
+    ("three_hosts_resume_or_roll_back_after_power_cuts", |swarm| {
         swarm.with_diagnostics(with_power_cuts)
     }),
 ];
@@ -37,13 +37,13 @@ const LONG_TESTS: &[Test<Swarm>] = &[
     ("three_hosts_regain_dockers_majority", |swarm| {
         swarm.with_diagnostics(with_lost_majority)
     }),
-    ("three_hosts_go_on_after_every_cut", |swarm| {
-        swarm.with_diagnostics(on_after_every_cut)
+    ("three_hosts_resume_after_every_cut", |swarm| {
+        swarm.with_diagnostics(resume_after_every_cut)
     }),
-    ("three_hosts_go_back_from_every_step", |swarm| {
-        swarm.with_diagnostics(back_from_every_step)
+    ("three_hosts_roll_back_from_every_step", |swarm| {
+        swarm.with_diagnostics(roll_back_from_every_step)
     }),
-    ("three_hosts_go_and_return_with_autolock", |swarm| {
+    ("three_hosts_migrate_and_roll_back_with_autolock", |swarm| {
         swarm.with_diagnostics(with_autolock)
     }),
 ];
@@ -115,7 +115,7 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     ] {
         ensure!(plan.contains(line), "the plan lacks {line:?}");
     }
-    let (said, replies) = with_requests(swarm, || {
+    let (output, replies) = with_requests(swarm, || {
         migrate(swarm, "run machine3 --yes", None)?;
         deploy_meanwhile(swarm)?;
         migrate(swarm, RUN, None)
@@ -132,8 +132,8 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     // Docker would lose its majority on the way back if a demoted manager still had a manager's certificate.
     let role = swarm.machines.machine(2).sh(SAVED_CERTIFICATE)?;
     ensure!(role.contains("swarm-worker"), "{role}");
-    ensure!(said.contains("Services: 13. Secrets: 20. Configs: 20. Tasks that run: 14."));
-    ensure!(said.contains("All tasks that ran before run again"), "{said}");
+    ensure!(output.contains("Services: 13. Secrets: 20. Configs: 20. Tasks that run: 14."));
+    ensure!(output.contains("All tasks that ran before run again"), "{output}");
     let saved = swarm
         .machines
         .on_all(|machine| machine.sh("ls /var/lib/docker | grep swarm.backup || true"))?;
@@ -150,7 +150,7 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
 }
 
 /// Follows [`under_requests`].
-fn back_with_changes(swarm: &Swarm) -> Result<()> {
+fn roll_back_with_changes(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     first.sh(&format!(
         "docker service rm late; {CREATE} --name later --secret secret7 busybox"
@@ -197,11 +197,11 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     first.sh("docker service rm shop_db").map(drop)
 }
 
-/// Asks every host for both ports in host mode five times a second while `work` runs. Returns each reply with
+/// Polls every host on both ports in host mode five times a second while `work` runs. Returns each reply with
 /// its URL.
 fn with_requests<T>(swarm: &Swarm, work: impl FnOnce() -> Result<T>) -> Result<(T, Vec<(String, Reply)>)> {
     let is_done = AtomicBool::new(false);
-    let ask = |url: String| -> Result<Vec<(String, Reply)>> {
+    let poll = |url: String| -> Result<Vec<(String, Reply)>> {
         let mut replies = Vec::new();
         while !is_done.load(Ordering::Relaxed) {
             let load = swarm.machines.client.start_get(
@@ -218,8 +218,8 @@ fn with_requests<T>(swarm: &Swarm, work: impl FnOnce() -> Result<T>) -> Result<(
     let urls =
         machines.flat_map(|machine| [8001, 8002].map(|port| format!("http://{}:{port}/", machine.address())));
     std::thread::scope(|scope| {
-        let ask = &ask;
-        let clients: Vec<_> = urls.map(|url| scope.spawn(move || ask(url))).collect();
+        let poll = &poll;
+        let clients: Vec<_> = urls.map(|url| scope.spawn(move || poll(url))).collect();
         let result = work();
         is_done.store(true, Ordering::Relaxed);
         let mut replies = Vec::new();
@@ -253,7 +253,7 @@ fn with_power_cuts(swarm: &Swarm) -> Result<()> {
     undo(swarm)
 }
 
-fn on_after_every_cut(swarm: &Swarm) -> Result<()> {
+fn resume_after_every_cut(swarm: &Swarm) -> Result<()> {
     cut(swarm, RUN, EVERY_ACTION)?;
     migrate(swarm, RUN, None)?;
     swarm.wait_until_intact(Side::Skep)?;
@@ -261,7 +261,7 @@ fn on_after_every_cut(swarm: &Swarm) -> Result<()> {
     undo(swarm)
 }
 
-fn back_from_every_step(swarm: &Swarm) -> Result<()> {
+fn roll_back_from_every_step(swarm: &Swarm) -> Result<()> {
     EVERY_STEP
         .iter()
         .try_for_each(|one| cut(swarm, RUN, &[*one]).and_then(|()| undo(swarm)))
@@ -299,8 +299,8 @@ fn with_lost_majority(swarm: &Swarm) -> Result<()> {
             .contains("does not have a leader")
             .then_some(()))
     })?;
-    let said = migrate(swarm, "run machine2 --yes", None)?;
-    ensure!(said.contains("forcing a new cluster"), "{said}");
+    let output = migrate(swarm, "run machine2 --yes", None)?;
+    ensure!(output.contains("forcing a new cluster"), "{output}");
     undo(swarm)
 }
 
@@ -311,15 +311,15 @@ fn migrate(swarm: &Swarm, arguments: &str, cut: Option<Cut>) -> Result<String> {
     let mut command = swarm.first().command(&["sh", "-c", &script])?;
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let (mut texts, victim) = cut.unwrap_or_default();
-    let begin = Instant::now();
-    let mut said = String::new();
+    let start = Instant::now();
+    let mut output = String::new();
     let is_shown = std::env::var_os("SKEP_POWER_CUTS").is_some();
     for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
-        let line = format!("{:6.1} {}\n", begin.elapsed().as_secs_f64(), line?);
+        let line = format!("{:6.1} {}\n", start.elapsed().as_secs_f64(), line?);
         if is_shown {
             print!("    {line}");
         }
-        said += &line;
+        output += &line;
         let Some((_, rest)) = texts.split_first().filter(|(text, _)| line.contains(**text)) else {
             continue;
         };
@@ -333,8 +333,8 @@ fn migrate(swarm: &Swarm, arguments: &str, cut: Option<Cut>) -> Result<String> {
     let status = child.wait()?;
     ensure!(
         texts.is_empty() && (cut.is_some() || status.success()),
-        "skep migrate {arguments}: {status}, no cut at {texts:?}\n{said}"
+        "skep migrate {arguments}: {status}, no cut at {texts:?}\n{output}"
     );
-    swarm.check_data().with_context(|| said.clone())?;
-    Ok(said)
+    swarm.check_data().with_context(|| output.clone())?;
+    Ok(output)
 }

@@ -20,9 +20,10 @@ use skep_tests::wait::every;
 use crate::migrate_multi_host::{allow_ssh, with_diagnostics};
 use crate::{DEFAULT_TIMEOUT, boot, install};
 
-const TESTS: &[Test<Machines>] = &[("a_move_loses_no_more_than_a_drain_in_dockers_mesh", |machines| {
-    with_diagnostics(machines, || compare(machines))
-})];
+const TESTS: &[Test<Machines>] = &[(
+    "migration_loses_no_more_than_a_drain_in_dockers_mesh",
+    |machines| with_diagnostics(machines, || compare(machines)),
+)];
 
 const PORT: u16 = 8080;
 /// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are
@@ -36,7 +37,7 @@ const SLOW_MS: f64 = 1000.0;
 /// Requests go on for this time after each change, so that late effects count.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Two equal drains do not lose the same number of requests, because a request can be under way when its task
-/// stops. So the move may lose one more request for each host. A host that does not answer for one second
+/// stops. So the move may lose one more request for each host. A host that does not respond for one second
 /// loses four.
 const LOSS_TOLERANCE: usize = 2;
 
@@ -45,14 +46,14 @@ const LOSS_TOLERANCE: usize = 2;
 enum RequestPath {
     /// The task saw an address of Docker's network `ingress`.
     DockersMesh,
-    /// The task saw the address of the host that was asked.
+    /// The task saw the address of the host that got the request.
     PassedToSkep,
     /// The task saw the client.
     SkepsMesh,
     Failed,
 }
 
-/// A request, and the number of the machine that was asked.
+/// A request, and the number of the machine that got the request.
 struct Request {
     machine: usize,
     way: RequestPath,
@@ -145,8 +146,8 @@ fn wait_for_tasks(machines: &Machines, counts: [usize; 2]) -> Result<()> {
         ensure!(running == counts, "tasks on each machine: {running:?}");
         for machine in &machines.all {
             let replies = machines.client.get(&url(machine), 2 * total)?;
-            let answers = skep_tests::client::count_by_host(&replies)?;
-            ensure!(answers.len() == total, "{} reaches {answers:?}", machine.name());
+            let by_host = skep_tests::client::count_by_host(&replies)?;
+            ensure!(by_host.len() == total, "{} reaches {by_host:?}", machine.name());
         }
         Ok(Some(()))
     };
@@ -171,7 +172,7 @@ fn clock(ms: u128) -> String {
     format!("{:02}:{:02}.{}", ms / 60_000 % 60, ms / 1000 % 60, ms / 100 % 10)
 }
 
-/// Asks every host while `work` runs, and prints what became of the requests.
+/// Polls every host while `work` runs, and prints the results.
 fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) -> Result<Vec<Request>> {
     println!("  {title}");
     let is_done = AtomicBool::new(false);

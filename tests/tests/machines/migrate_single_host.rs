@@ -12,8 +12,8 @@ use skep_tests::{Machine, until};
 use super::{DEFAULT_TIMEOUT, PRUNE, apt_repository};
 
 pub const TESTS: &[Test<Machines>] = &[(
-    "one_host_moves_in_place_and_back",
-    one_host_moves_in_place_and_back,
+    "one_host_migrates_in_place_and_rolls_back",
+    one_host_migrates_in_place_and_rolls_back,
 )];
 
 /// Only dockerd's command line names its data root. `slow` needs 11 s for its first stop, and has an
@@ -89,11 +89,11 @@ enum Swarm {
     Skep,
 }
 
-fn one_host_moves_in_place_and_back(machines: &Machines) -> Result<()> {
+fn one_host_migrates_in_place_and_rolls_back(machines: &Machines) -> Result<()> {
     steps(machines).map_err(|error| {
-        let evidence = machines.machine(1).sh(DIAGNOSTICS);
-        let evidence = evidence.unwrap_or_else(|error| format!("no evidence: {error:#}"));
-        anyhow::anyhow!("{error:#}\n{evidence}")
+        let diagnostics = machines.machine(1).sh(DIAGNOSTICS);
+        let diagnostics = diagnostics.unwrap_or_else(|error| format!("no evidence: {error:#}"));
+        anyhow::anyhow!("{error:#}\n{diagnostics}")
     })
 }
 
@@ -108,14 +108,14 @@ fn steps(machines: &Machines) -> Result<()> {
     );
     let refusal = machine.run(&["skep", "migrate", "run", "--yes"])?;
     ensure!(
-        refusal.code == 1 && refusal.stderr.contains("say with --allow"),
+        refusal.code == 1 && refusal.stderr.contains("use --allow to specify"),
         "{refusal}"
     );
     works(machines, &ids, Swarm::Docker).context("after the refusal")?;
 
     machine.sh(LEFT_NAMESPACE)?;
     let output = machine.sh(RUN)?;
-    answers(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {output}"))?;
+    check_responds(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {output}"))?;
     let pause = output
         .lines()
         .find(|line| line.starts_with("The pause until all tasks ran was"));
@@ -133,7 +133,7 @@ fn steps(machines: &Machines) -> Result<()> {
     works(machines, &ids, Swarm::Skep).context("after the move")?;
     nothing_was_lost(machine, &output).with_context(|| output.clone())?;
 
-    go_back_with_changes(machine)?;
+    roll_back_with_changes(machine)?;
     stopped_cleanly(machine, 2).context("in undo")?;
     works(machines, &ids, Swarm::Docker).context("after undo")?;
 
@@ -168,7 +168,7 @@ fn stopped_cleanly(machine: &Machine, times: usize) -> Result<()> {
 }
 
 /// The first `undo` is killed while it writes into the Docker swarm.
-fn go_back_with_changes(machine: &Machine) -> Result<()> {
+fn roll_back_with_changes(machine: &Machine) -> Result<()> {
     machine.sh(CHANGES)?;
     let changed = machine.sh(CHANGED)?;
     let refusal = machine.run(&["skep", "migrate", "undo", "--yes"])?;
@@ -197,7 +197,7 @@ fn go_back_with_changes(machine: &Machine) -> Result<()> {
     Ok(())
 }
 
-/// The command is killed as soon as it has set the old swarm aside.
+/// The command is killed as soon as it has retained the old swarm's state.
 fn cut_power_in_the_middle(machine: &Machine) -> Result<()> {
     machine.sh(&format!(
         "{RUN} >/root/said 2>&1 &
@@ -217,9 +217,9 @@ fn cut_power_in_the_middle(machine: &Machine) -> Result<()> {
     machine.sh(PRUNE).map(drop)
 }
 
-/// The service answers with its secret. Docker's routing mesh is not asked, because it needs IPVS, which some
+/// The service responds with its secret. Docker's routing mesh is not used, because it needs IPVS, which some
 /// kernels lack.
-fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
+fn check_responds(machines: &Machines, swarm: Swarm) -> Result<()> {
     let machine = machines.machine(1);
     let ports: &[u16] = match swarm {
         Swarm::Docker => &[8090],
@@ -244,9 +244,9 @@ fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
     Ok(())
 }
 
-/// The service answers and has its volume, the plain container runs, and the ids are the old ones.
+/// The service responds and has its volume, the plain container runs, and the ids are the old ones.
 fn works(machines: &Machines, ids: &str, swarm: Swarm) -> Result<()> {
-    answers(machines, swarm)?;
+    check_responds(machines, swarm)?;
     let machine = machines.machine(1);
     let file = machine.sh("docker exec $(docker ps --quiet --filter name=shop.1) cat /data/file")?;
     ensure!(file == "kept", "the volume has {file:?}");

@@ -25,10 +25,10 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
     ("firewalld_lets_containers_out", firewalld_lets_containers_out),
     (
-        "restarts_of_docker_and_skep_stop_nothing",
-        restarts_of_docker_and_skep_stop_nothing,
+        "docker_and_skep_restarts_cause_no_downtime",
+        docker_and_skep_restarts_cause_no_downtime,
     ),
-    ("upgrades_stop_nothing", upgrades_stop_nothing),
+    ("upgrades_cause_no_downtime", upgrades_cause_no_downtime),
     (
         "a_finished_upgrade_cannot_be_undone",
         a_finished_upgrade_cannot_be_undone,
@@ -48,7 +48,7 @@ const OPERATIONS: &str = include_str!("../../../docs/guides/cron-jobs.md");
 /// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
 const MAX_MEMORY: u64 = 80 << 20;
 
-/// All requests that clients send while `work` is done must be answered, and no task may be replaced.
+/// All requests that clients send while `work` is done must succeed, and no task may be replaced.
 pub fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = containers(fixture)?;
     // Through the first machine, to tasks on all of them.
@@ -73,11 +73,11 @@ fn containers(fixture: &Fixture) -> Result<Vec<String>> {
     fixture.machines.on_all(list)
 }
 
-pub fn answers_everywhere(fixture: &Fixture) -> Result<()> {
+pub fn wait_until_all_nodes_respond(fixture: &Fixture) -> Result<()> {
     for machine in &fixture.machines.all {
         let url = format!("http://{}:8080/", machine.address());
         until(
-            &format!("answers through {}", machine.name()),
+            &format!("responses through {}", machine.name()),
             DEFAULT_TIMEOUT,
             || {
                 let hosts = count_by_host(&fixture.machines.client.get(&url, 20)?)?;
@@ -91,7 +91,7 @@ pub fn answers_everywhere(fixture: &Fixture) -> Result<()> {
 
 fn the_vagrant_scripts_make_a_swarm(fixture: &Fixture) -> Result<()> {
     vagrant::prepare(&fixture.machines)?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let output = fixture.machines.on_all(|machine| match machine.number() {
         1 => Ok(String::new()),
         _ => vagrant::provision(machine),
@@ -101,30 +101,32 @@ fn the_vagrant_scripts_make_a_swarm(fixture: &Fixture) -> Result<()> {
     vagrant::form_swarm(&fixture.machines)?;
     create_web(fixture)?;
     println!(
-        "    from machines with Docker to a service that answers on three of them: {:.0} s",
-        begin.elapsed().as_secs_f64()
+        "    from machines with Docker to a service that responds on three of them: {:.0} s",
+        start.elapsed().as_secs_f64()
     );
-    the_documented_stack_file_is_taken(fixture.machine(1))?;
+    documented_stack_file_is_accepted(fixture.machine(1))?;
     deploy_database(fixture.machine(1))
 }
 
 /// Makes a swarm of three managers, with the service `web` on port 8080.
-pub fn make_swarm(stage: &Fixture) -> Result<()> {
-    let first = stage.machine(1);
+pub fn make_swarm(fixture: &Fixture) -> Result<()> {
+    let first = fixture.machine(1);
     first.docker_ok(&["swarm", "init"])?;
-    let said = first.docker_ok(&["swarm", "join-token", "manager"])?;
-    let line = said.lines().find(|line| line.contains("docker swarm join"));
-    let line = line.with_context(|| format!("no line to paste: {said}"))?.trim();
+    let output = first.docker_ok(&["swarm", "join-token", "manager"])?;
+    let line = output.lines().find(|line| line.contains("docker swarm join"));
+    let line = line
+        .with_context(|| format!("no line to paste: {output}"))?
+        .trim();
     for number in 2..=3 {
-        stage.machine(number).sh(line)?;
+        fixture.machine(number).sh(line)?;
     }
     swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
-    create_web(stage)
+    create_web(fixture)
 }
 
 /// Creates the service `web` on port 8080, and waits until it responds on every machine.
-fn create_web(stage: &Fixture) -> Result<()> {
-    stage.machine(1).docker_ok(&[
+fn create_web(fixture: &Fixture) -> Result<()> {
+    fixture.machine(1).docker_ok(&[
         "service",
         "create",
         "--quiet",
@@ -136,11 +138,11 @@ fn create_web(stage: &Fixture) -> Result<()> {
         "8080:80",
         "skep-test",
     ])?;
-    answers_everywhere(stage)
+    wait_until_all_nodes_respond(fixture)
 }
 
 /// The machine's CLI is the oldest that is supported.
-fn the_documented_stack_file_is_taken(machine: &Machine) -> Result<()> {
+fn documented_stack_file_is_accepted(machine: &Machine) -> Result<()> {
     let lines = OPERATIONS
         .lines()
         .skip_while(|line| !line.starts_with("    version: "));
@@ -155,8 +157,8 @@ fn the_documented_stack_file_is_taken(machine: &Machine) -> Result<()> {
     Ok(())
 }
 
-fn restarts_of_docker_and_skep_stop_nothing(stage: &Fixture) -> Result<()> {
-    let machine = stage.machine(2);
+fn docker_and_skep_restarts_cause_no_downtime(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(2);
     let container = machine.docker_ok(&[
         "run",
         "--detach",
@@ -176,9 +178,9 @@ fn restarts_of_docker_and_skep_stop_nothing(stage: &Fixture) -> Result<()> {
         Ok(())
     };
     reaches_skep()?;
-    under_load(stage, || {
+    under_load(fixture, || {
         machine.sh("systemctl restart docker")?;
-        stage.machine(3).sh("systemctl restart skep")?;
+        fixture.machine(3).sh("systemctl restart skep")?;
         machine.sh("systemctl restart skep && docker node ls")?;
         Ok(())
     })?;
@@ -196,7 +198,7 @@ pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
     Ok(())
 }
 
-fn upgrades_stop_nothing(fixture: &Fixture) -> Result<()> {
+fn upgrades_cause_no_downtime(fixture: &Fixture) -> Result<()> {
     wait_for_level(fixture.machine(1), "level 1, the newest that its nodes know")?;
     under_load(fixture, || {
         install(fixture.machine(3), "/root/skep-next.deb")?;
@@ -227,16 +229,20 @@ fn a_finished_upgrade_cannot_be_undone(fixture: &Fixture) -> Result<()> {
     })
 }
 
-fn machines_come_back_after_reboot_and_power_cut(stage: &Fixture) -> Result<()> {
-    stage.machine(2).reboot()?;
-    swarm::wait_for_nodes(stage.machine(2), 3, DEFAULT_TIMEOUT)?;
-    let rows = swarm::nodes(stage.machine(2))?;
+fn machines_come_back_after_reboot_and_power_cut(fixture: &Fixture) -> Result<()> {
+    fixture.machine(2).reboot()?;
+    swarm::wait_for_nodes(fixture.machine(2), 3, DEFAULT_TIMEOUT)?;
+    let rows = swarm::nodes(fixture.machine(2))?;
     let leader = rows.iter().position(|[_, _, role]| role == "Leader");
     let leader = &rows[leader.context("no leader")?][0];
-    let leader = stage.machines.all.iter().find(|machine| machine.name() == leader);
+    let leader = fixture
+        .machines
+        .all
+        .iter()
+        .find(|machine| machine.name() == leader);
     let leader = leader.context("the leader is none of the machines")?;
     leader.cut_power()?;
-    let other = stage
+    let other = fixture
         .machines
         .all
         .iter()
@@ -248,7 +254,7 @@ fn machines_come_back_after_reboot_and_power_cut(stage: &Fixture) -> Result<()> 
     swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
     // Its tasks moved to the others, so an update spreads them again.
     leader.docker_ok(&["service", "update", "--quiet", "--force", "web"])?;
-    answers_everywhere(stage)
+    wait_until_all_nodes_respond(fixture)
 }
 
 /// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but

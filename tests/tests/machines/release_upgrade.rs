@@ -10,7 +10,7 @@ use skep_tests::machines::Machines;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, Docker};
 
-use super::operations::{answers_everywhere, make_swarm, under_load, wait_for_level};
+use super::operations::{make_swarm, under_load, wait_for_level, wait_until_all_nodes_respond};
 use super::{DEFAULT_TIMEOUT, Fixture, install};
 
 pub const TESTS: &[Test<Fixture>] = &[(
@@ -70,7 +70,7 @@ fn the_previous_release_is_upgraded(fixture: &Fixture) -> Result<()> {
     }
     wait_for_level(third, "the newest that its nodes know")?;
     third.docker_ok(&["service", "update", "--quiet", "--secret-add", "password", "web"])?;
-    answers_everywhere(fixture)?;
+    wait_until_all_nodes_respond(fixture)?;
     let secret = third
         .sh("docker exec $(docker ps --quiet --filter name=web | head -n 1) cat /run/secrets/password")?;
     ensure!(secret == "old", "the secret is {secret:?}");

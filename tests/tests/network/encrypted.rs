@@ -13,9 +13,9 @@ use super::fixture::{Fixture, inside, start};
 fn is_in_kernel(node: &Node) -> Result<(bool, bool)> {
     let listed = "nsenter --net=/run/tunnel.net ip -oneline link show type wireguard";
     let listed = node.exec(&["sh", "-c", listed])?.ok()?;
-    let trial = "ip link add trial type wireguard && ip link delete trial";
-    let made = node.exec(&["sh", "-c", trial])?;
-    Ok((listed.contains("skep-wg0"), made.success()))
+    let probe = "ip link add trial type wireguard && ip link delete trial";
+    let created = node.exec(&["sh", "-c", probe])?;
+    Ok((listed.contains("skep-wg0"), created.success()))
 }
 
 /// The assignments that both nodes get for the network.
@@ -65,7 +65,7 @@ fn replace_keys(fixture: &Fixture) -> Result<()> {
     exchange_keys(fixture)
 }
 
-pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<()> {
+pub fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);
     exchange_keys(fixture)?;
@@ -79,7 +79,7 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
     let listener = Sniffer::start(&fixture.cluster)?;
     start(one, "closed", "10.0.3.10", "sender", LOAD_OPTIONS)?;
     start(two, "closed", "10.0.3.20", "receiver", LOAD_OPTIONS)?;
-    let ((), took) = until("an answer through the tunnel", DEFAULT_TIMEOUT, || {
+    let ((), took) = until("a response through the tunnel", DEFAULT_TIMEOUT, || {
         let replies = inside(one, "sender", &format!("skep-testbox get {URL}"))?;
         client::replies(&replies)?[0].server_info().map(|_| Some(()))
     })?;
@@ -88,7 +88,7 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
         in_kernel == has_kernel,
         "in the kernel: {in_kernel}, which can: {has_kernel}"
     );
-    println!("    WireGuard in the kernel: {in_kernel}; the first answer after {took:.1?}");
+    println!("    WireGuard in the kernel: {in_kernel}; the first response after {took:.1?}");
     let load = one.start_inside("sender", &["get", URL, "--count", "100", "--interval-ms", "250"])?;
     replace_keys(fixture)?;
     let [first, second] = peers(fixture)?;
@@ -99,8 +99,8 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
             .server_info()
             .with_context(|| format!("sent at {} ms", reply.at_ms))?;
     }
-    let heard = listener.stop()?;
-    ensure!(heard.readable == 0, "{heard:?}");
+    let stats = listener.stop()?;
+    ensure!(stats.readable == 0, "{stats:?}");
     println!(
         "    {} requests while keys were replaced and the network's process was killed",
         replies.len()

@@ -108,8 +108,16 @@ impl Fixture {
 pub fn start(node: &Node, network: &str, address: &str, name: &str, more: &[&str]) -> Result<String> {
     // Removes the container that a failed test may have left.
     node.docker(&["rm", "-f", name])?;
-    let place = ["--network", network, "--ip", address];
-    let id = node.docker_ok(&[&["run", "-d", "--name", name], &place[..], more, &["skep-test"]].concat())?;
+    let attachment = ["--network", network, "--ip", address];
+    let id = node.docker_ok(
+        &[
+            &["run", "-d", "--name", name],
+            &attachment[..],
+            more,
+            &["skep-test"],
+        ]
+        .concat(),
+    )?;
     until("the server listens", DEFAULT_TIMEOUT, || {
         let own = inside(node, name, "skep-testbox get http://127.0.0.1/")?;
         Ok(own.stdout.contains("hostname").then_some(()))
@@ -154,9 +162,9 @@ impl NetworkProcess {
 
     fn request(&mut self, line: &str) -> Result<String> {
         writeln!(self.input, "{line}")?;
-        let answer = self.read()?;
-        ensure!(!answer.starts_with("error"), "{line}: {answer}");
-        Ok(answer)
+        let response = self.read()?;
+        ensure!(!response.starts_with("error"), "{line}: {response}");
+        Ok(response)
     }
 
     fn read(&mut self) -> Result<String> {

@@ -1,5 +1,5 @@
-//! Tests that only the holder of a floating IP configures it on an interface and answers ARP for it. Also
-//! tests that the ingress hook is called when the address moves.
+//! Tests that only the active node of a floating IP configures it on an interface and answers ARP for it.
+//! Also tests that the ingress hook is called when the address moves.
 
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};
@@ -20,15 +20,17 @@ fn carries(node: &Node) -> Result<bool> {
 
 /// MACs that answer for the address, or announce it, within two seconds.
 fn claimants(fixture: &Fixture) -> Result<std::collections::BTreeSet<String>> {
-    // The client's kernel asks only for an address that is not in its cache.
+    // The client's kernel sends ARP requests only for an address that is not in its cache.
     let forget = ["ip", "neighbour", "flush", "to", INGRESS];
     fixture.cluster.client.exec(&forget)?.ok()?;
-    let heard = fixture
+    let captured = fixture
         .cluster
         .client
         .testbox(&["arp", "--address", INGRESS, "--seconds", "2"])?
         .ok()?;
-    let macs = heard.lines().filter_map(|line| line.split("\"mac\":\"").nth(1));
+    let macs = captured
+        .lines()
+        .filter_map(|line| line.split("\"mac\":\"").nth(1));
     Ok(macs
         .filter_map(|rest| rest.split('"').next())
         .map(str::to_string)
@@ -44,17 +46,19 @@ fn hook_log(node: &Node) -> Result<String> {
     Ok(node.exec(&["cat", &format!("{HOOK}.told")])?.stdout)
 }
 
-pub fn a_floating_ip_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
+pub fn floating_ip_is_only_on_the_active_node(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);
     for node in [one, two] {
         let install = "rm -f $0.told; echo \"$1\" >$0; chmod +x $0";
         node.exec(&["sh", "-ec", install, HOOK, SCRIPT])?.ok()?;
     }
-    let wait_for = |holder: &Node, other: &Node| {
-        until("the holder alone carries the address", DEFAULT_TIMEOUT, || {
-            Ok((carries(holder)? && !carries(other)?).then_some(()))
-        })
+    let wait_for = |active: &Node, other: &Node| {
+        until(
+            "the active node alone carries the address",
+            DEFAULT_TIMEOUT,
+            || Ok((carries(active)? && !carries(other)?).then_some(())),
+        )
     };
     fixture.request_both(&format!("ingress {INGRESS}/24 1 1,2"))?;
     wait_for(one, two)?;

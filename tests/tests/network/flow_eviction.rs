@@ -13,7 +13,7 @@ const LIMIT: usize = 131_072;
 /// The node checks its flows every 10 s, and reports its problems every 5 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> {
+pub fn full_flow_table_evicts_and_is_reported(fixture: &Fixture) -> Result<()> {
     ensure!(!fixture.request("problems")?.contains("flow-table"));
     let zeros = |count: usize| "0 ".repeat(count);
     // The bytes of `FlowKey` and `FlowValue`: TCP to a published port, established, and last seen in the far
@@ -27,9 +27,9 @@ pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> 
     fixture.sh(&format!(
         "cd /sys/fs/bpf/skep/v* && {lines} | bpftool batch file -"
     ))?;
-    until("the node has made room", TIMEOUT, || {
+    until("the node has evicted flows", TIMEOUT, || {
         let problems = fixture.request("problems")?;
-        Ok(problems.contains("was full lately").then_some(()))
+        Ok(problems.contains("was full recently").then_some(()))
     })?;
     Ok(())
 }

@@ -16,11 +16,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{suite, until};
 
-use encrypted::an_encrypted_network_can_be_read_by_nobody;
+use encrypted::encrypted_network_leaks_no_cleartext;
 use fixture::{Fixture, inside, start};
-use floating_ip::a_floating_ip_lives_on_its_holder;
-use flow_eviction::a_full_flow_table_gets_room_and_is_told;
-use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
+use floating_ip::floating_ip_is_only_on_the_active_node;
+use flow_eviction::full_flow_table_evicts_and_is_reported;
+use outgoing::published_port_does_not_capture_egress_replies;
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,43 +46,40 @@ fn main() -> ExitCode {
         Fixture::make,
         &[
             (
-                "every_version_of_nft_takes_the_rules",
-                every_version_of_nft_takes_the_rules,
+                "every_nft_version_accepts_the_rules",
+                every_nft_version_accepts_the_rules,
             ),
-            ("the_nodes_own_links_stand", the_nodes_own_links_stand),
+            ("node_interfaces_are_created", node_interfaces_are_created),
             (
-                "docker_makes_endpoints_with_our_addresses",
-                docker_makes_endpoints_with_our_addresses,
+                "docker_creates_endpoints_with_allocated_addresses",
+                docker_creates_endpoints_with_allocated_addresses,
             ),
+            ("non_swarm_requests_are_refused", non_swarm_requests_are_refused),
             (
-                "what_does_not_come_from_the_swarm_is_refused",
-                what_does_not_come_from_the_swarm_is_refused,
+                "subnet_conflict_names_the_bridge",
+                subnet_conflict_names_the_bridge,
             ),
-            ("a_clash_with_a_bridge_names_it", a_clash_with_a_bridge_names_it),
             ("published_ports_are_guarded", published_ports_are_guarded),
             (
-                "dockers_forward_policy_is_answered",
-                dockers_forward_policy_is_answered,
+                "traffic_passes_dockers_forward_policy",
+                traffic_passes_dockers_forward_policy,
             ),
+            ("containers_have_egress_and_dns", containers_have_egress_and_dns),
             (
-                "containers_reach_outside_and_names",
-                containers_reach_outside_and_names,
-            ),
-            (
-                "a_firewall_without_dockers_chain_is_passed",
-                a_firewall_without_dockers_chain_is_passed,
+                "traffic_passes_firewall_without_dockers_chain",
+                traffic_passes_firewall_without_dockers_chain,
             ),
             (
                 "containers_reach_each_other_and_vips",
                 containers_reach_each_other_and_vips,
             ),
             (
-                "an_encrypted_network_can_be_read_by_nobody",
-                an_encrypted_network_can_be_read_by_nobody,
+                "encrypted_network_leaks_no_cleartext",
+                encrypted_network_leaks_no_cleartext,
             ),
             (
-                "published_ports_answer_on_every_node",
-                published_ports_answer_on_every_node,
+                "published_ports_respond_on_every_node",
+                published_ports_respond_on_every_node,
             ),
             (
                 "ten_thousand_ports_follow_their_task",
@@ -90,12 +87,12 @@ fn main() -> ExitCode {
             ),
             ("the_resolver_has_only_dns", ports::the_resolver_has_only_dns),
             (
-                "a_published_port_takes_no_answers_of_outgoing_connections",
-                a_published_port_takes_no_answers_of_outgoing_connections,
+                "published_port_does_not_capture_egress_replies",
+                published_port_does_not_capture_egress_replies,
             ),
             (
-                "a_floating_ip_lives_on_its_holder",
-                a_floating_ip_lives_on_its_holder,
+                "floating_ip_is_only_on_the_active_node",
+                floating_ip_is_only_on_the_active_node,
             ),
             (
                 "docker_run_publishes_on_an_overlay",
@@ -103,26 +100,26 @@ fn main() -> ExitCode {
             ),
             ("endpoints_outlive_the_agent", endpoints_outlive_the_agent),
             (
-                "a_full_flow_table_gets_room_and_is_told",
-                a_full_flow_table_gets_room_and_is_told,
+                "full_flow_table_evicts_and_is_reported",
+                full_flow_table_evicts_and_is_reported,
             ),
             (
-                "a_container_that_has_ended_needs_no_names",
-                a_container_that_has_ended_needs_no_names,
+                "dns_cleanup_tolerates_unmounted_namespace",
+                dns_cleanup_tolerates_unmounted_namespace,
             ),
             ("leaving_removes_everything", leaving_removes_everything),
         ],
     )
 }
 
-fn every_version_of_nft_takes_the_rules(fixture: &Fixture) -> Result<()> {
+fn every_nft_version_accepts_the_rules(fixture: &Fixture) -> Result<()> {
     fixture.request_both("rules")?;
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(!table.contains("chain tunnel"), "a stale chain is left: {table}");
     Ok(())
 }
 
-fn the_nodes_own_links_stand(fixture: &Fixture) -> Result<()> {
+fn node_interfaces_are_created(fixture: &Fixture) -> Result<()> {
     let vxlan = fixture.sh("ip -d link show skep-vx")?;
     ensure!(
         vxlan.contains("external") && vxlan.contains("dstport 4789") && vxlan.contains("nolearning"),
@@ -140,7 +137,7 @@ fn the_nodes_own_links_stand(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
+fn docker_creates_endpoints_with_allocated_addresses(fixture: &Fixture) -> Result<()> {
     fixture.request("create-local app")?;
     fixture.request("create-local inside")?;
     let again = fixture.request("create-local app")?;
@@ -189,7 +186,7 @@ fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn what_does_not_come_from_the_swarm_is_refused(fixture: &Fixture) -> Result<()> {
+fn non_swarm_requests_are_refused(fixture: &Fixture) -> Result<()> {
     let refused = fixture.node().docker(&[
         "run",
         "--rm",
@@ -208,13 +205,17 @@ fn what_does_not_come_from_the_swarm_is_refused(fixture: &Fixture) -> Result<()>
     let refused = fixture
         .node()
         .docker(&["network", "create", "-d", "skep", "stray"])?;
-    ensure!(refused.stderr.contains("are made by Skep"), "{}", refused.stderr);
+    ensure!(
+        refused.stderr.contains("are created by Skep"),
+        "{}",
+        refused.stderr
+    );
     fixture.run("app", "10.0.1.10", "first")?;
     fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
-fn a_clash_with_a_bridge_names_it(fixture: &Fixture) -> Result<()> {
+fn subnet_conflict_names_the_bridge(fixture: &Fixture) -> Result<()> {
     fixture
         .node()
         .docker_ok(&["network", "create", "--subnet", "10.0.9.0/25", "lan"])?;
@@ -272,7 +273,7 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn dockers_forward_policy_is_answered(fixture: &Fixture) -> Result<()> {
+fn traffic_passes_dockers_forward_policy(fixture: &Fixture) -> Result<()> {
     let rules = || fixture.sh("iptables -S DOCKER-USER");
     until("our rules", DEFAULT_TIMEOUT, || {
         Ok(rules()?.contains("-i skep+").then_some(()))
@@ -287,7 +288,7 @@ fn dockers_forward_policy_is_answered(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
+fn containers_have_egress_and_dns(fixture: &Fixture) -> Result<()> {
     let policy = fixture.sh("iptables -S FORWARD")?;
     ensure!(policy.contains("-P FORWARD DROP"), "{policy}");
     fixture.request("create-local app")?;
@@ -304,7 +305,7 @@ fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
 
 /// After Docker is switched to nftables, iptables keeps its policy, but has no chain for other programs'
 /// rules.
-fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
+fn traffic_passes_firewall_without_dockers_chain(fixture: &Fixture) -> Result<()> {
     fixture.run("app", "10.0.1.10", "first")?;
     let own = |chain: &str| {
         Ok::<_, anyhow::Error>(
@@ -374,7 +375,7 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
+fn published_ports_respond_on_every_node(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);
     fixture.request("create-local ingress")?;
@@ -397,7 +398,7 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
             );
             hosts.insert(seen.hostname);
         }
-        ensure!(hosts.len() == 2, "{} answered: {hosts:?}", node.name());
+        ensure!(hosts.len() == 2, "{} responded: {hosts:?}", node.name());
         for address in ["127.0.0.1", &node.address().to_string()] {
             let url = format!("http://{address}:8080/");
             for _ in 0..4 {
@@ -449,7 +450,7 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
 
 /// On a busy host, Docker may unmount a container's namespace while the agent removes the DNS rules from it.
 /// An empty file stays.
-fn a_container_that_has_ended_needs_no_names(_: &Fixture) -> Result<()> {
+fn dns_cleanup_tolerates_unmounted_namespace(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
     let released = skep_network::io::container_sockets::remove_redirect(unmounted.path());
     Ok(tokio::runtime::Runtime::new()?.block_on(released)?)

@@ -10,7 +10,7 @@ use super::fixture::Fixture;
 
 const PUBLISHED: u16 = 8080;
 
-pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixture) -> Result<()> {
+pub fn published_port_does_not_capture_egress_replies(fixture: &Fixture) -> Result<()> {
     let client = &fixture.cluster.client;
     let _server = client.start(&["serve", "--port", "8099"])?;
     let url = format!("http://{}:8099/", client.address());
@@ -26,7 +26,7 @@ pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixtu
         .node()
         .docker_ok(&["network", "create", "-o", name, "own"])?;
     let range = format!("net.ipv4.ip_local_port_range={PUBLISHED} {PUBLISHED}");
-    for (number, place) in [
+    for (number, attachment) in [
         (1, &["--network", "bridge"][..]),
         (2, &["--network", "bridge"]),
         (1, &["--network", "app", "--ip", "10.0.1.10"]),
@@ -35,12 +35,12 @@ pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixtu
         let node = fixture.cluster.node(number);
         let run = ["run", "--rm", "--sysctl", &range];
         let get = ["skep-test", "skep-testbox", "get", &url, "--timeout-ms", "8000"];
-        let answers = replies(&node.docker(&[&run[..], place, &get].concat())?)?;
-        ensure!(answers.len() == 1, "{place:?}: {answers:?}");
-        let seen = answers[0].server_info()?;
+        let responses = replies(&node.docker(&[&run[..], attachment, &get].concat())?)?;
+        ensure!(responses.len() == 1, "{attachment:?}: {responses:?}");
+        let seen = responses[0].server_info()?;
         ensure!(
             seen.client == node.address().to_string() && seen.client_port != PUBLISHED,
-            "{place:?}: {seen:?}"
+            "{attachment:?}: {seen:?}"
         );
     }
     fixture.node().docker_ok(&["network", "rm", "own"])?;

@@ -1,6 +1,6 @@
 //! Runs a node's network without a swarm, for the tests in `main.rs`. The test program starts itself inside
 //! the node's namespaces, with the argument `alone`. Each line on standard input describes networks,
-//! endpoints or published ports. The program answers each line with one line.
+//! endpoints or published ports. The program replies to each line with one line.
 
 use std::io::{BufRead, Write};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only
+//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may return 5xx only
 //! where Swarm does. It must not hang, cut a connection, or change anything when it rejects a request.
 //!
 //! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `generator.rs`
@@ -45,7 +45,7 @@ struct Request {
 
 /// The findings so far.
 struct FuzzRun<'a> {
-    stage: &'a Fixture,
+    fixture: &'a Fixture,
     count: usize,
     wrong: Vec<String>,
     /// How often the two sides responded differently, with an example.
@@ -63,51 +63,51 @@ fn schema() -> Result<Value> {
 }
 
 /// Sends the requests of our own generator.
-pub fn run(stage: &Fixture) -> Result<()> {
+pub fn run(fixture: &Fixture) -> Result<()> {
     let given = std::env::var("SKEP_FUZZ_SECONDS").ok();
     let seconds = given.and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let seed = seed();
     println!("repeat it by SKEP_FUZZ_SEED={seed} SKEP_FUZZ_SECONDS={seconds}");
     let schema = schema()?;
-    let mut maker = RequestGenerator {
+    let mut generator = RequestGenerator {
         random: Random::new(seed.into()),
         schema: &schema,
     };
-    let begin = Instant::now();
-    let mut hunt = FuzzRun::new(stage);
-    while begin.elapsed() < Duration::from_secs(seconds) && hunt.wrong.len() < MAX_FAILURES {
-        hunt.send(&maker.request()?)?;
+    let start = Instant::now();
+    let mut fuzz_run = FuzzRun::new(fixture);
+    while start.elapsed() < Duration::from_secs(seconds) && fuzz_run.wrong.len() < MAX_FAILURES {
+        fuzz_run.send(&generator.request()?)?;
     }
-    hunt.end(seed)
+    fuzz_run.end(seed)
 }
 
 /// Sends the requests that schemathesis generates.
-pub fn schemathesis(stage: &Fixture) -> Result<()> {
+pub fn schemathesis(fixture: &Fixture) -> Result<()> {
     tools::require()?;
     let seed = seed();
     println!("repeat it by SKEP_FUZZ_SEED={seed}");
-    let mut maker = Command::new(tools::python());
-    maker.current_dir(DIRECTORY).args([
+    let mut generator = Command::new(tools::python());
+    generator.current_dir(DIRECTORY).args([
         "cases.py",
         "schema.json",
         &seed.to_string(),
         &CASES_PER_OPERATION.to_string(),
     ]);
-    let lines = command::run(&mut maker, GENERATION_TIMEOUT)?.ok()?;
-    let mut hunt = FuzzRun::new(stage);
+    let lines = command::run(&mut generator, GENERATION_TIMEOUT)?.ok()?;
+    let mut fuzz_run = FuzzRun::new(fixture);
     for line in lines.lines() {
         let request: Request = serde_json::from_str(line).with_context(|| line.to_string())?;
-        if !EXCLUDED_PATHS.contains(&without_query(&request.path)) && hunt.wrong.len() < MAX_FAILURES {
-            hunt.send(&request)?;
+        if !EXCLUDED_PATHS.contains(&without_query(&request.path)) && fuzz_run.wrong.len() < MAX_FAILURES {
+            fuzz_run.send(&request)?;
         }
     }
-    hunt.end(seed)
+    fuzz_run.end(seed)
 }
 
 impl<'a> FuzzRun<'a> {
-    fn new(stage: &'a Fixture) -> Self {
+    fn new(fixture: &'a Fixture) -> Self {
         Self {
-            stage,
+            fixture,
             count: 0,
             wrong: Vec::new(),
             statuses: BTreeMap::new(),
@@ -116,10 +116,10 @@ impl<'a> FuzzRun<'a> {
 
     /// Sends a request to both sides, and checks the results.
     fn send(&mut self, request: &Request) -> Result<()> {
-        let swarm = &self.stage.swarm;
-        let skep = &self.stage.skep;
+        let swarm = &self.fixture.swarm;
+        let skep = &self.fixture.skep;
         if self.count.is_multiple_of(50) {
-            self.stage.both(base)?;
+            self.fixture.both(base)?;
         }
         self.count += 1;
         let body = request.body.as_deref().unwrap_or("");
@@ -127,7 +127,7 @@ impl<'a> FuzzRun<'a> {
         let before = state(skep)?;
         let (status, text) = send(skep, request).with_context(|| shown.clone())?;
         let after = state(skep)?;
-        // dockerd 20.10 answers some requests by a panic, which closes the connection.
+        // dockerd 20.10 panics on some requests, which closes the connection.
         let of_swarm = send(swarm, request).map_or(599, |reply| reply.0);
         if status == RESET {
             self.wrong.push(format!("the connection was cut: {shown}"));
@@ -156,7 +156,7 @@ impl<'a> FuzzRun<'a> {
             let example: String = example.chars().take(600).collect();
             println!("{times:>5} {key}\n        {example}");
         }
-        self.stage.both(Side::clean)?;
+        self.fixture.both(Side::clean)?;
         if !self.wrong.is_empty() {
             bail!("seed {seed}:\n{}", self.wrong.join("\n"));
         }
@@ -192,8 +192,8 @@ fn base(side: &Side) -> Result<()> {
 fn send(side: &Side, request: &Request) -> Result<(u16, String)> {
     let reply = side.request(&request.method, &request.path, request.body.as_deref())?;
     if reply.status == 201 {
-        let made: Value = serde_json::from_str(&reply.body).unwrap_or_default();
-        let id = made["ID"].as_str().or(made["Id"].as_str()).unwrap_or("");
+        let created: Value = serde_json::from_str(&reply.body).unwrap_or_default();
+        let id = created["ID"].as_str().or(created["Id"].as_str()).unwrap_or("");
         let kind = request.path.split('/').nth(1).unwrap_or("");
         side.request("DELETE", &format!("/{kind}/{id}"), None)?;
     }

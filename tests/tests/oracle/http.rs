@@ -20,8 +20,8 @@ pub struct Reply {
     pub body: String,
 }
 
-/// Sends one request to the socket that `host` (`unix://PATH`) names. `path` is sent as it is. An answer that
-/// was lost because the connection was reset has the status [`RESET`].
+/// Sends one request to the socket that `host` (`unix://PATH`) names. `path` is sent as it is. A response
+/// that was lost because the connection was reset has the status [`RESET`].
 pub fn request(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<Reply> {
     exchange(host, method, path, body).with_context(|| format!("{method} {path}"))
 }
@@ -47,7 +47,7 @@ fn exchange(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<
         .and_then(|()| stream.write_all(content.as_bytes()))
         .and_then(|()| stream.read_to_end(&mut bytes));
     match exchanged {
-        // A server that responds without reading the whole body then resets the connection, so its response
+        // A server that responds without reading the entire body then resets the connection, so its response
         // may be lost.
         Err(error) if [ErrorKind::ConnectionReset, ErrorKind::BrokenPipe].contains(&error.kind()) => {
             Ok(parse(&bytes).unwrap_or(Reply {
@@ -55,14 +55,14 @@ fn exchange(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<
                 body: String::new(),
             }))
         }
-        Err(error) => Err(error).context("no answer"),
+        Err(error) => Err(error).context("no response"),
         Ok(_) => parse(&bytes),
     }
 }
 
 fn parse(bytes: &[u8]) -> Result<Reply> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-    let end = end.context("the answer has no end of headers")?;
+    let end = end.context("the response has no end of headers")?;
     let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
     let status = head.split(' ').nth(1).context("no status")?.parse()?;
     let rest = &bytes[end + 4..];
@@ -86,9 +86,9 @@ fn dechunked(mut rest: &[u8]) -> Result<Vec<u8>> {
         if length == 0 {
             return Ok(body);
         }
-        let begin = line + 2;
-        ensure!(rest.len() >= begin + length + 2, "a chunk is cut short");
-        body.extend_from_slice(&rest[begin..begin + length]);
-        rest = &rest[begin + length + 2..];
+        let start = line + 2;
+        ensure!(rest.len() >= start + length + 2, "a chunk is cut short");
+        body.extend_from_slice(&rest[start..start + length]);
+        rest = &rest[start + length + 2..];
     }
 }

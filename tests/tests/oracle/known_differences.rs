@@ -1,10 +1,10 @@
 //! Reads `differences.txt`, which lists the allowed differences between Docker's Swarm and Skep. Also finds
 //! lines that are obsolete.
 //!
-//! - `purpose STEP PATH REASON` means that this part of the step's answer differs on purpose. `*` is a
+//! - `purpose STEP PATH REASON` means that this part of the step's response differs on purpose. `*` is a
 //!   wildcard.
-//! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's answer must differ, and may
-//!   differ in any way.
+//! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's response must differ, and
+//!   may differ in any way.
 //!
 //! A step that only reads waits for the differences of the lines that name it without a wildcard. So a
 //! difference that appears late, such as an address from Swarm's allocator, needs such a line or an earlier

@@ -1,5 +1,5 @@
 //! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every
-//! answer. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
+//! response. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -128,7 +128,7 @@ impl Fixture {
         timeout: Duration,
     ) -> Result<Vec<Difference>> {
         let unbuilt = self.known.is_unbuilt(&step.id);
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
             let (swarm, skep) = std::thread::scope(|scope| {
                 let swarm = scope.spawn(|| self.swarm.step(step, &mut variables.0, unbuilt));
@@ -139,7 +139,7 @@ impl Fixture {
                 (swarm, skep)
             });
             let found = compare::differences(&swarm.context("Swarm")?, &skep.context("Skep")?);
-            let again = !unbuilt && step.action.only_reads() && begin.elapsed() < timeout;
+            let again = !unbuilt && step.action.only_reads() && start.elapsed() < timeout;
             if !again || self.known.is_as_listed(&step.id, &found) {
                 return Ok(self.known.unexplained(&step.id, found));
             }
@@ -198,28 +198,32 @@ fn main() -> ExitCode {
     let tests: &[suite::Test<Fixture>] = &[
         // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their
         // service.
-        ("tasks", |stage| stage.script("tasks")),
-        ("services", |stage| stage.script("services")),
-        ("service_options", |stage| stage.script("options")),
-        ("changes", |stage| stage.script("changes")),
-        ("modes", |stage| stage.script("modes")),
-        ("updates", |stage| stage.script("updates")),
-        ("networks", |stage| stage.script("networks")),
-        ("nodes", |stage| stage.script("nodes")),
-        ("swarm", |stage| stage.script("swarm")),
-        ("secrets_and_configs", |stage| stage.script("data")),
-        ("payloads", |stage| stage.script("payloads")),
-        ("bad_input", |stage| stage.script("bad")),
-        ("tools", |stage| stage.script("tools")),
-        ("node_networks", |stage| stage.script("node_networks")),
-        ("stack_commands", |stage| stage.script("stack")),
+        ("tasks", |fixture| fixture.script("tasks")),
+        ("services", |fixture| fixture.script("services")),
+        ("service_options", |fixture| fixture.script("options")),
+        ("changes", |fixture| fixture.script("changes")),
+        ("modes", |fixture| fixture.script("modes")),
+        ("updates", |fixture| fixture.script("updates")),
+        ("networks", |fixture| fixture.script("networks")),
+        ("nodes", |fixture| fixture.script("nodes")),
+        ("swarm", |fixture| fixture.script("swarm")),
+        ("secrets_and_configs", |fixture| fixture.script("data")),
+        ("payloads", |fixture| fixture.script("payloads")),
+        ("bad_input", |fixture| fixture.script("bad")),
+        ("tools", |fixture| fixture.script("tools")),
+        ("node_networks", |fixture| fixture.script("node_networks")),
+        ("stack_commands", |fixture| fixture.script("stack")),
         ("stacks", stacks::all),
         ("inside_containers", inside_containers),
         ("the_lists_are_up_to_date", lists),
         ("fuzz", fuzz::run),
         ("schemathesis", fuzz::schemathesis),
     ];
-    suite::run_with_reset(Fixture::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
+    suite::run_with_reset(
+        Fixture::build,
+        |fixture| fixture.both(Side::clean).map(|_| ()),
+        tests,
+    )
 }
 
 /// The only script that runs on two nodes.

@@ -57,11 +57,11 @@ impl Side {
 
     /// Runs a step, and returns its response. An error is a failure of the test itself.
     pub fn step(&self, step: &Step, variables: &mut Variables, unbuilt: bool) -> Result<Leaves> {
-        let begin = Instant::now();
+        let start = Instant::now();
         let seen = self.act(&step.action, variables, unbuilt);
-        if begin.elapsed() > SLOW_THRESHOLD {
+        if start.elapsed() > SLOW_THRESHOLD {
             let name = if self.oracle { "Swarm" } else { "Skep" };
-            println!("    {}: {name} took {:.1?}", step.id, begin.elapsed());
+            println!("    {}: {name} took {:.1?}", step.id, start.elapsed());
         }
         seen
     }
@@ -130,9 +130,9 @@ impl Side {
     /// `removeNetwork`).
     fn docker_past_race(&self, line: &str) -> Result<Output> {
         let first = self.docker(line)?;
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut last = first.clone();
-        while self.oracle && last.stderr.contains(" is in use by task ") && begin.elapsed() < WAIT_TIMEOUT {
+        while self.oracle && last.stderr.contains(" is in use by task ") && start.elapsed() < WAIT_TIMEOUT {
             std::thread::sleep(Duration::from_millis(100));
             last = self.docker(line)?;
         }
@@ -158,12 +158,12 @@ impl Side {
 
     /// Waits for `text`, and returns it, or else the last output.
     fn wait(&self, text: &str, arguments: &str, timeout: Duration) -> Result<String> {
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
             let output = self.docker(arguments)?;
             let lines = ordered(&output.stdout);
             let now = lines.split_whitespace().collect::<Vec<_>>().join(" ");
-            if now == text || begin.elapsed() > timeout {
+            if now == text || start.elapsed() > timeout {
                 return Ok(normalize(&now));
             }
             std::thread::sleep(Duration::from_millis(100));

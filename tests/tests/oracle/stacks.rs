@@ -1,5 +1,5 @@
 //! Deploys, lists and removes every stack file of `stacks/` with `docker stack`, on Docker's Swarm and on
-//! Skep, and compares the answers.
+//! Skep, and compares the responses.
 //!
 //! A line `# wait SERVICE N/N` in a stack file makes the test wait for that service's tasks. Most files have
 //! no replicas, because the test compares only the services. A file `NAME.2.yml` is deployed over `NAME.yml`

@@ -145,7 +145,7 @@ async function nodeDies({ manager, page, open, folder }) {
   manager.change(down);
   await page.locator(".findings .error").getByText("fra-2 is down").waitFor();
   await page.locator(".head.down").getByText("fra-2").waitFor();
-  await page.getByRole("link", { name: "shop_api.6 is on a node that does not answer" }).waitFor();
+  await page.getByRole("link", { name: "shop_api.6 is on a node that does not respond" }).waitFor();
   manager.change(moved);
   await page.getByRole("link", { name: "shop_api.6 runs" }).waitFor();
   const after = await cell.boundingBox();

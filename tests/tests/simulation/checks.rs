@@ -120,7 +120,7 @@ pub fn voters() -> BTreeSet<RaftId> {
 pub fn raft_status(host: HostId) -> Option<RaftStatus> {
     let checks = CHECKS.lock();
     let watched = checks.managers.iter().rfind(|watched| watched.host == host)?;
-    watched.last.as_ref().map(|(_, sight)| sight.clone())
+    watched.last.as_ref().map(|(_, status)| status.clone())
 }
 
 pub fn inspectors() -> Vec<Inspector> {
@@ -135,19 +135,19 @@ pub fn inspectors() -> Vec<Inspector> {
 impl WatchedManager {
     /// A leader writes nothing during a hand-over, so a later entry is from the next leader. `passed`: the
     /// time since the last step.
-    fn check_hand_over(&mut self, sight: &RaftStatus, passed: Duration) {
-        if !sight.is_transferring {
+    fn check_hand_over(&mut self, status: &RaftStatus, passed: Duration) {
+        if !status.is_transferring {
             self.yielding = None;
             return;
         }
-        let (last, overdue) = self.yielding.get_or_insert((sight.last_index, Duration::ZERO));
-        if sight.state.index > *last {
+        let (last, overdue) = self.yielding.get_or_insert((status.last_index, Duration::ZERO));
+        if status.state.index > *last {
             *overdue += passed;
         }
         assert!(
             *overdue <= TRANSFER_TIMEOUT + MAX_STEP_GAP,
             "the hand-over of manager {} does not end",
-            sight.raft_id
+            status.raft_id
         );
     }
 }
@@ -155,79 +155,79 @@ impl WatchedManager {
 impl Checks {
     /// Checks one manager. Returns false if the manager is gone.
     fn check_manager(&mut self, watched: &mut WatchedManager) -> bool {
-        let Some(sight) = watched.witness.status() else {
+        let Some(status) = watched.witness.status() else {
             return false;
         };
         let now = kernel::now();
-        let id = sight.raft_id;
-        let last = watched.last.replace((now, sight.clone()));
-        assert_eq!(sight.halted, None, "manager {id} has stopped");
+        let id = status.raft_id;
+        let last = watched.last.replace((now, status.clone()));
+        assert_eq!(status.halted, None, "manager {id} has stopped");
         assert!(
-            !sight.is_rolled_back || self.set_back.contains(&id),
+            !status.is_rolled_back || self.set_back.contains(&id),
             "manager {id} has lost entries"
         );
         watched.check_hand_over(
-            &sight,
+            &status,
             last.as_ref()
                 .map_or(MAX_STEP_GAP, |(at, _)| MAX_STEP_GAP.min(now - *at)),
         );
-        if sight.is_leader {
-            let first = self.leaders.entry(sight.term).or_insert(id);
-            assert_eq!(*first, id, "term {} has two leaders", sight.term);
+        if status.is_leader {
+            let first = self.leaders.entry(status.term).or_insert(id);
+            assert_eq!(*first, id, "term {} has two leaders", status.term);
         }
         self.check_progress(
-            &sight,
+            &status,
             last.as_ref().is_none_or(|(_, last)| last.voters.is_empty()),
         );
         if last
             .as_ref()
-            .is_none_or(|(_, last)| last.membership_log_id != sight.membership_log_id)
+            .is_none_or(|(_, last)| last.membership_log_id != status.membership_log_id)
         {
-            self.check_members(&sight);
+            self.check_members(&status);
         }
-        if last.is_none_or(|(_, last)| !Arc::ptr_eq(&last.state, &sight.state)) {
-            self.states.check(&sight.state);
+        if last.is_none_or(|(_, last)| !Arc::ptr_eq(&last.state, &status.state)) {
+            self.states.check(&status.state);
         }
         true
     }
 
     /// A manager forgets no vote and no applied entry, even after a power cut.
-    fn check_progress(&mut self, sight: &RaftStatus, has_started: bool) {
-        let id = sight.raft_id;
+    fn check_progress(&mut self, status: &RaftStatus, has_started: bool) {
+        let id = status.raft_id;
         let reached = self.reached.entry(id).or_default();
         // Without voters, the Raft core has not read its store yet.
-        if !sight.voters.is_empty() {
+        if !status.voters.is_empty() {
             assert!(
-                sight.term >= reached.term,
+                status.term >= reached.term,
                 "manager {id} has forgotten term {}",
                 reached.term
             );
             assert!(
-                !has_started || sight.last_index >= reached.applied,
+                !has_started || status.last_index >= reached.applied,
                 "manager {id} has lost entry {}",
                 reached.applied
             );
-            reached.term = sight.term;
+            reached.term = status.term;
         }
-        reached.last = reached.last.max(sight.last_index);
-        reached.applied = reached.applied.max(sight.state.index);
+        reached.last = reached.last.max(status.last_index);
+        reached.applied = reached.applied.max(status.state.index);
     }
 
     /// A new voter has the log up to the entry that made it a learner.
-    fn check_members(&mut self, sight: &RaftStatus) {
-        if sight.membership_log_id < self.voters.0 {
+    fn check_members(&mut self, status: &RaftStatus) {
+        if status.membership_log_id < self.voters.0 {
             return;
         }
-        for id in sight.voters.union(&sight.learners) {
-            self.listed_at.entry(*id).or_insert(sight.membership_log_id.1);
+        for id in status.voters.union(&status.learners) {
+            self.listed_at.entry(*id).or_insert(status.membership_log_id.1);
         }
-        for id in sight.voters.difference(&self.voters.1) {
+        for id in status.voters.difference(&self.voters.1) {
             let has = self.reached.get(id).map_or(0, |reached| reached.last);
             assert!(
                 has >= self.listed_at[id],
                 "manager {id} votes before it has the log"
             );
         }
-        self.voters = (sight.membership_log_id, sight.voters.clone());
+        self.voters = (status.membership_log_id, status.voters.clone());
     }
 }

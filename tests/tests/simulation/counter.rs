@@ -2,7 +2,7 @@
 //! stale reads.
 //!
 //! A client reads the counter, and saves the next number with the version that it has read. So each number
-//! has exactly one writer. A write without an answer may or may not have happened.
+//! has exactly one writer. A write without a response may or may not have happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct Counter(Mutex<History>);
 
 #[derive(Default)]
 struct History {
-    /// The write that made each number, as far as clients were told.
+    /// The write that made each number, as reported to clients.
     writers: BTreeMap<u64, u64>,
     refused: BTreeSet<u64>,
     writes: u64,
@@ -66,12 +66,12 @@ impl Counter {
     /// Returns the number and the config, or `None` if the manager does not respond.
     pub async fn read(&self, world: &World, host: HostId) -> Option<(u64, Value)> {
         let least = self.0.lock().highest();
-        let answer = world.call(host, &format!("GET {PATH}"), &Value::Null).await;
+        let response = world.call(host, &format!("GET {PATH}"), &Value::Null).await;
         assert!(
-            !answer.as_ref().is_err_and(|failure| failure.is_not_found()),
+            !response.as_ref().is_err_and(|failure| failure.is_not_found()),
             "h{host} has lost the counter"
         );
-        let config = answer.ok()?;
+        let config = response.ok()?;
         let label = |key: &str| config["Spec"]["Labels"][key].as_str().unwrap().parse().unwrap();
         let number = label("number");
         assert!(

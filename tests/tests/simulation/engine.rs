@@ -1,6 +1,6 @@
 //! A simulated Docker Engine, with the calls that an agent makes for its tasks. It has every image.
 //! Containers of a [`BROKEN`] image exit soon after their start. The Engine has a label with a number that
-//! only rises, so the checks can tell old reports from new ones.
+//! only rises, so the checks can distinguish old reports from new ones.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -195,8 +195,8 @@ fn refusal(status: StatusCode, message: &str) -> Response {
     (status, Json(json!({"message": message}))).into_response()
 }
 
-/// Makes the file by which a real agent announces its network driver. An agent asks its Engine again when it
-/// finds a new driver.
+/// Makes the file by which a real agent announces its network driver. An agent queries its Engine again when
+/// it finds a new driver.
 pub fn announce_driver() {
     std::fs::create_dir_all("/run/docker/plugins").unwrap();
     std::fs::write("/run/docker/plugins/skep.sock", "").unwrap();
@@ -227,7 +227,7 @@ async fn handle(world: Arc<World>, host: HostId, request: Request) -> Response {
         .collect();
     let query = head.uri.query().unwrap_or_default();
     let mut engine = world.hosts[host].engine.lock();
-    let answer = match path.as_slice() {
+    let response = match path.as_slice() {
         _ if engine.is_down => return broken_connection(),
         ["version"] => json!({"ApiVersion": "1.48"}),
         ["info"] => engine.info(host),
@@ -258,7 +258,7 @@ async fn handle(world: Arc<World>, host: HostId, request: Request) -> Response {
         }
         _ => json!({}),
     };
-    Json(answer).into_response()
+    Json(response).into_response()
 }
 
 /// An Engine that is down does not respond. An error response would fail the task.

@@ -73,20 +73,22 @@ static WRONG_CLOCK: Mutex<()> = Mutex::const_new(());
 
 /// The kinds of faults for one seed.
 pub fn choose(world: &World) -> Vec<Fault> {
-    let sharp = (0..2).filter_map(|_| world.pick(&LEADER_FAULTS));
-    sharp
+    let leader_faults = (0..2).filter_map(|_| world.pick(&LEADER_FAULTS));
+    leader_faults
         .chain((0..1 + world.below(5)).filter_map(|_| world.pick(&ALL)))
         .collect()
 }
 
 /// The host of the leader with the highest term.
 pub fn leader(world: &World) -> Option<HostId> {
-    let sights = world
+    let statuses = world
         .hosts
         .iter()
         .filter_map(|host| Some((checks::raft_status(host.id)?, host.id)));
-    let leaders = sights.filter(|(sight, _)| sight.is_leader);
-    leaders.max_by_key(|(sight, _)| sight.term).map(|(_, host)| host)
+    let leaders = statuses.filter(|(status, _)| status.is_leader);
+    leaders
+        .max_by_key(|(status, _)| status.term)
+        .map(|(_, host)| host)
 }
 
 /// The leader in half of the cases.
@@ -176,7 +178,7 @@ fn links(world: &World, fault: Fault, host: HostId) -> Vec<(HostId, HostId)> {
     let all = 0..world.hosts.len();
     let some: Vec<HostId> = all.clone().filter(|_| world.one_in(2)).collect();
     let is_inbound = world.one_in(2);
-    let is_troubled = |from: HostId, to: HostId| match fault {
+    let is_impaired = |from: HostId, to: HostId| match fault {
         Fault::Split => some.contains(&from) != some.contains(&to),
         Fault::CutFromManagers => (from == host || to == host) && from.max(to) < world.plan.managers,
         Fault::OneWayCut if is_inbound => to == host && !some.contains(&from),
@@ -185,7 +187,7 @@ fn links(world: &World, fault: Fault, host: HostId) -> Vec<(HostId, HostId)> {
     };
     let pairs = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
     pairs
-        .filter(|(from, to)| from != to && is_troubled(*from, *to))
+        .filter(|(from, to)| from != to && is_impaired(*from, *to))
         .collect()
 }
 

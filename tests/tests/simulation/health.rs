@@ -67,7 +67,7 @@ async fn check(world: &World, counter: &Counter) -> Result<()> {
     for host in world.managers() {
         ensure!(
             counter.read(world, host).await.is_some(),
-            "h{host} answers no read"
+            "h{host} serves no read"
         );
     }
     Ok(())

@@ -72,7 +72,7 @@ impl Agent {
     }
 }
 
-/// Each run has its own folder, because the sockets of a dead process stay open.
+/// Each run has its own directory, because the sockets of a dead process stay open.
 fn run_dir(process: Process) -> PathBuf {
     Path::new(ROOT).join(format!("process{process}"))
 }
@@ -87,16 +87,16 @@ impl Host {
             has_power: true.into(),
             agent: Mutex::default(),
         };
-        fs::create_dir_all(host.folder("state")).unwrap();
+        fs::create_dir_all(host.path("state")).unwrap();
         host
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         Path::new(ROOT).join(format!("h{}", self.id)).join(name)
     }
 
     pub fn engine_socket(&self) -> PathBuf {
-        self.folder("engine.sock")
+        self.path("engine.sock")
     }
 
     pub fn has_power(&self) -> bool {
@@ -130,7 +130,7 @@ impl Host {
             self.engine.lock().is_down = false;
         }
         let handles = Arc::new(Handles::default());
-        let state_dir = self.folder("state");
+        let state_dir = self.path("state");
         let engine_socket = self.engine_socket();
         let shared = handles.clone();
         let newest_level = self.newest_level.load(Ordering::Relaxed);
@@ -172,7 +172,7 @@ impl Host {
         self.end_agent().has_lost_power.store(true, Ordering::Relaxed);
         self.has_power.store(false, Ordering::Relaxed);
         self.engine.lock().stop();
-        files::cut_power(self.id, &self.folder("state"), rng);
+        files::cut_power(self.id, &self.path("state"), rng);
         self.restore("state");
     }
 
@@ -186,14 +186,14 @@ impl Host {
 
     /// Keeps a copy of the state directory under a name.
     pub fn save_state_dir(&self, name: &str) {
-        files::copy(self.id, &self.folder("state"), &self.folder(name));
+        files::copy(self.id, &self.path("state"), &self.path(name));
     }
 
-    /// Replaces the state directory by a new copy of the folder with that name.
+    /// Replaces the state directory by a new copy of the directory with that name.
     pub fn restore(&self, name: &str) {
-        files::copy(self.id, &self.folder(name), &self.folder("new"));
-        fs::remove_dir_all(self.folder("state")).unwrap();
-        fs::rename(self.folder("new"), self.folder("state")).unwrap();
+        files::copy(self.id, &self.path(name), &self.path("new"));
+        fs::remove_dir_all(self.path("state")).unwrap();
+        fs::rename(self.path("new"), self.path("state")).unwrap();
     }
 }
 

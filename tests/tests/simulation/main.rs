@@ -1,4 +1,4 @@
-//! Simulates whole swarms with faults, each from one seed. The agents are the real ones, without their data
+//! Simulates entire swarms with faults, each from one seed. The agents are the real ones, without their data
 //! plane. `docs/contributing/testing.md` says what is checked, and how to repeat a seed.
 //!
 //! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`,

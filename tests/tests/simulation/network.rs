@@ -37,21 +37,21 @@ pub enum LinkFault {
 #[derive(Default)]
 pub struct Network {
     /// A link fault is listed once for each fault that causes it.
-    troubles: Mutex<BTreeMap<(HostId, HostId), Vec<LinkFault>>>,
+    faults: Mutex<BTreeMap<(HostId, HostId), Vec<LinkFault>>>,
     resets: Notify,
 }
 
 impl Network {
     /// Applies a fault to the links for a while.
-    pub async fn impair(&self, links: &[(HostId, HostId)], trouble: LinkFault, time: Duration) {
+    pub async fn impair(&self, links: &[(HostId, HostId)], fault: LinkFault, time: Duration) {
         for link in links {
-            self.troubles.lock().entry(*link).or_default().push(trouble);
+            self.faults.lock().entry(*link).or_default().push(fault);
         }
         sleep(time).await;
-        let mut troubles = self.troubles.lock();
+        let mut faults = self.faults.lock();
         for link in links {
-            let known = troubles.entry(*link).or_default();
-            known.swap_remove(known.iter().position(|other| *other == trouble).unwrap());
+            let known = faults.entry(*link).or_default();
+            known.swap_remove(known.iter().position(|other| *other == fault).unwrap());
         }
     }
 
@@ -60,9 +60,9 @@ impl Network {
         self.resets.notify_waiters();
     }
 
-    fn has(&self, link: (HostId, HostId), trouble: LinkFault) -> bool {
-        let troubles = self.troubles.lock();
-        troubles.get(&link).is_some_and(|known| known.contains(&trouble))
+    fn has(&self, link: (HostId, HostId), fault: LinkFault) -> bool {
+        let faults = self.faults.lock();
+        faults.get(&link).is_some_and(|known| known.contains(&fault))
     }
 }
 
@@ -154,7 +154,7 @@ async fn carry(
             sleep_until(at).await;
             until_open(world, link).await;
             if receiver.ended.is_cancelled() {
-                // The host answers with a reset.
+                // The host responds with a reset.
                 return travel(world, (link.1, link.0)).await;
             }
             if bytes.is_empty() || output.write_all(&bytes).await.is_err() {

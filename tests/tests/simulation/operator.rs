@@ -93,7 +93,7 @@ async fn node_id(world: &World, host: HostId) -> String {
 async fn set_role(world: &World, node_id: &str, role: &str) {
     let path = format!("/nodes/{node_id}");
     let role = role.to_lowercase();
-    // A request without an answer may still take effect later. A saved spec makes such a request out of
+    // A request without a response may still take effect later. A saved spec makes such a request out of
     // sequence.
     while let Some(mut node) = world.read(&path).await {
         node["Spec"]["Role"] = json!(role);
@@ -136,10 +136,10 @@ async fn leave(world: &World, host: HostId, node_id: &str) {
                 let left = world
                     .call(host, "POST /swarm/leave?force=true", &Value::Null)
                     .await;
-                // A host that repeats an interrupted leave cannot tell anybody.
-                let has_told = left.is_ok() && !matches!(membership, Membership::Broken { .. });
+                // A host that repeats an interrupted leave cannot notify the swarm.
+                let has_notified = left.is_ok() && !matches!(membership, Membership::Broken { .. });
                 assert!(
-                    !has_told || !checks::voters().contains(&raft_id),
+                    !has_notified || !checks::voters().contains(&raft_id),
                     "h{host} has left, but still counts as a voter"
                 );
             }

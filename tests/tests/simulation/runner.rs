@@ -63,7 +63,7 @@ pub fn run(seed: u64, length: Length) -> Passed {
     let last = text.lines().next_back().unwrap_or_default();
     let Some((checked, digest)) = last
         .strip_prefix(PASSED)
-        .and_then(|figures| figures.split_once(' '))
+        .and_then(|fields| fields.split_once(' '))
     else {
         let reason = last
             .strip_prefix(FAILED)
@@ -104,8 +104,8 @@ fn isolate() -> nix::Result<()> {
     one.set(sched_getcpu()?)?;
     sched_setaffinity(Pid::from_raw(0), &one)?;
     // Dead processes keep their files open.
-    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?;
+    let (_, max_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, max_files, max_files)?;
     setrlimit(Resource::RLIMIT_CPU, MAX_CPU_S, MAX_CPU_S)
 }
 
@@ -121,7 +121,7 @@ pub fn simulate() {
     skep_manager::observe(checks::watch);
     kernel::begin(SeededRng::new(rng.next_u64()));
     // A new thread has taken no random numbers before the simulation.
-    let story = std::thread::spawn(move || {
+    let scenario_thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -131,7 +131,7 @@ pub fn simulate() {
         println!("{steps} steps\n{PASSED}{checked} {digest}");
         end(0)
     });
-    story.join().unwrap()
+    scenario_thread.join().unwrap()
 }
 
 /// Runs no destructors, because all other threads wait for ever.

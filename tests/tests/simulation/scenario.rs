@@ -57,18 +57,18 @@ pub async fn run_scenario(rng: SeededRng, length: Length) -> u64 {
     timeout(RECOVERY_TIMEOUT, operator::create_swarm(&world))
         .await
         .expect("the swarm does not form");
-    let story = Scenario {
+    let scenario = Scenario {
         counter: Counter::create(&world).await,
-        services: Services::begin(&world).await,
+        services: Services::start(&world).await,
         work: TaskTracker::new(),
         faults,
         world,
     };
     match length {
-        Length::Full => story.run().await,
-        Length::Short => story.run_short().await,
+        Length::Full => scenario.run().await,
+        Length::Short => scenario.run_short().await,
     }
-    let (writes, reads) = story.counter.totals();
+    let (writes, reads) = scenario.counter.totals();
     tracing::info!(
         writes,
         reads,
@@ -136,11 +136,11 @@ impl Scenario {
         faults.wait().await;
     }
 
-    /// Calls `begin` again and again, after random pauses below `pause_ms`.
-    async fn every(&self, pause_ms: u64, begin: impl Fn()) {
+    /// Calls `action` repeatedly, after random pauses below `pause_ms`.
+    async fn every(&self, pause_ms: u64, action: impl Fn()) {
         loop {
             sleep(self.world.millis(0..pause_ms)).await;
-            begin();
+            action();
         }
     }
 
@@ -153,7 +153,7 @@ impl Scenario {
         }
         let operators = Arc::new(tokio::sync::Semaphore::new(world.plan.managers / 2));
         let hosts: Vec<Arc<Mutex<()>>> = world.hosts.iter().map(|_| Arc::default()).collect();
-        let begin = || {
+        let action = || {
             let host = faults::victim(world);
             let turn = (
                 operators.clone().try_acquire_owned(),
@@ -169,26 +169,26 @@ impl Scenario {
                 });
             }
         };
-        self.every(6000, begin).await;
+        self.every(6000, action).await;
     }
 
     async fn recover(&self) {
         tracing::info!("all faults have healed");
-        let mut obstacle = "a client or an operator cannot finish".to_string();
+        let mut blocker = "a client or an operator cannot finish".to_string();
         let recovered = async {
             self.work.close();
             self.work.wait().await;
             self.work.reopen();
             health::wait(&self.world, &self.services, &self.counter, |reason| {
-                if reason != obstacle {
+                if reason != blocker {
                     tracing::info!("not healthy yet: {reason}");
                 }
-                obstacle = reason;
+                blocker = reason;
             })
             .await;
         };
         let is_healthy = timeout(RECOVERY_TIMEOUT, recovered).await.is_ok();
-        assert!(is_healthy, "the swarm does not recover: {obstacle}");
+        assert!(is_healthy, "the swarm does not recover: {blocker}");
     }
 
     /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently

@@ -27,7 +27,7 @@ pub struct Services {
 
 impl Services {
     /// Makes a network, a secret and the first services.
-    pub async fn begin(world: &World) -> Arc<Services> {
+    pub async fn start(world: &World) -> Arc<Services> {
         let network = json!({"Name": "app", "Driver": "overlay"});
         world.call(0, "POST /networks/create", &network).await.unwrap();
         let secret = json!({"Name": "password", "Data": "eA=="});

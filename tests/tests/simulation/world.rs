@@ -48,17 +48,17 @@ pub struct World {
 #[derive(Debug)]
 pub enum Failure {
     /// The HTTP status and the message.
-    Answered(u16, String),
+    Status(u16, String),
     Silence,
 }
 
 impl Failure {
     pub fn mentions(&self, text: &str) -> bool {
-        matches!(self, Failure::Answered(_, message) if message.contains(text))
+        matches!(self, Failure::Status(_, message) if message.contains(text))
     }
 
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Failure::Answered(404, _))
+        matches!(self, Failure::Status(404, _))
     }
 }
 
@@ -127,14 +127,14 @@ impl World {
                 .header("Content-Type", "application/json")
                 .body(body)
                 .unwrap();
-            let answer = skep_common::http::send_request(stream, request).await.ok()?;
+            let response = skep_common::http::send_request(stream, request).await.ok()?;
             Some((
-                answer.status(),
-                to_bytes(Body::new(answer.into_body()), usize::MAX).await.ok()?,
+                response.status(),
+                to_bytes(Body::new(response.into_body()), usize::MAX).await.ok()?,
             ))
         };
-        let answer = timeout(REQUEST_TIMEOUT, agent.ended.run_until_cancelled(exchange)).await;
-        let (status, bytes) = answer.ok().flatten().flatten().ok_or(Failure::Silence)?;
+        let response = timeout(REQUEST_TIMEOUT, agent.ended.run_until_cancelled(exchange)).await;
+        let (status, bytes) = response.ok().flatten().flatten().ok_or(Failure::Silence)?;
         let value = match bytes.is_empty() {
             true => Value::Null,
             false => serde_json::from_slice(&bytes).unwrap(),
@@ -144,7 +144,7 @@ impl World {
         }
         let message = value["message"].as_str().unwrap_or_default().to_string();
         tracing::debug!(host, request, message, "refused");
-        Err(Failure::Answered(status.as_u16(), message))
+        Err(Failure::Status(status.as_u16(), message))
     }
 
     /// Sends a request to a random manager.
@@ -153,7 +153,7 @@ impl World {
         self.call(host, request, body).await
     }
 
-    /// Reads an object, and asks again until a manager answers. `None`: the object does not exist.
+    /// Reads an object, and retries until a manager responds. `None`: the object does not exist.
     pub async fn read(&self, path: &str) -> Option<Value> {
         loop {
             match self.call_any_manager(&format!("GET {path}"), &Value::Null).await {

@@ -17,13 +17,10 @@ use super::updates::wait_for_status;
 use super::{DEFAULT_TIMEOUT, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
+    ("compose_specs_match_docker_stack", specs_match_docker_stack),
     (
-        "compose_gives_the_specs_of_docker_stack",
-        gives_the_specs_of_docker_stack,
-    ),
-    (
-        "compose_names_all_errors_and_changes_nothing",
-        names_all_errors_and_changes_nothing,
+        "compose_reports_all_errors_and_changes_nothing",
+        reports_all_errors_and_changes_nothing,
     ),
     (
         "compose_deploys_the_example_and_fails_no_request",
@@ -102,7 +99,7 @@ impl<'a> Project<'a> {
     }
 }
 
-fn gives_the_specs_of_docker_stack(fixture: &Fixture) -> Result<()> {
+fn specs_match_docker_stack(fixture: &Fixture) -> Result<()> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/rich.yml");
     fixture.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
     fixture.docker(&["stack", "deploy", "--resolve-image", "never", "-c", file, "rich"])?;
@@ -125,7 +122,7 @@ fn gives_the_specs_of_docker_stack(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn names_all_errors_and_changes_nothing(fixture: &Fixture) -> Result<()> {
+fn reports_all_errors_and_changes_nothing(fixture: &Fixture) -> Result<()> {
     let project = Project::new(fixture, "refused")?;
     let file = r#"services:
   good: {image: skep-test, ports: ["8089:80"]}

@@ -18,8 +18,8 @@ use super::fixture::Fixture;
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_service_changes_while_it_runs", a_service_changes_while_it_runs),
     (
-        "each_time_has_one_run_though_leaders_die",
-        each_time_has_one_run_though_leaders_die,
+        "each_tick_runs_once_despite_leader_failures",
+        each_tick_runs_once_despite_leader_failures,
     ),
     ("a_pending_task_is_explained", a_pending_task_is_explained),
 ];
@@ -34,7 +34,7 @@ fn runs(node: &Node, service: &str) -> Result<Vec<Value>> {
     serde_json::from_str(&text).context("skep cron history")
 }
 
-fn a_service_changes_while_it_runs(stage: &Fixture) -> Result<()> {
+fn a_service_changes_while_it_runs(fixture: &Fixture) -> Result<()> {
     let schedule = "skep.cron.schedule=0 0 1 1 *";
     // The CLI does not wait for the first of January.
     let create = [
@@ -46,13 +46,16 @@ fn a_service_changes_while_it_runs(stage: &Fixture) -> Result<()> {
         "yearly",
     ];
     let options = ["--mode", "replicated-job", "--label", schedule, "skep-test"];
-    stage.docker(&[&create[..], &options].concat())?;
-    ensure!(swarm::replicas(stage.node(1), "yearly")? == "0/1 (0/1 completed)");
-    ensure!(runs(stage.node(2), "yearly")?.is_empty());
-    stage.node(2).skep(&["cron", "run", "yearly"])?;
-    swarm::wait_for_replicas(stage.node(1), "yearly", "1/1 (0/1 completed)", DEFAULT_TIMEOUT)?;
-    let before = swarm::containers(&stage.cluster, "yearly")?;
-    let refused = stage.node(1).skep_output(&["cron", "run", "yearly"])?.refused()?;
+    fixture.docker(&[&create[..], &options].concat())?;
+    ensure!(swarm::replicas(fixture.node(1), "yearly")? == "0/1 (0/1 completed)");
+    ensure!(runs(fixture.node(2), "yearly")?.is_empty());
+    fixture.node(2).skep(&["cron", "run", "yearly"])?;
+    swarm::wait_for_replicas(fixture.node(1), "yearly", "1/1 (0/1 completed)", DEFAULT_TIMEOUT)?;
+    let before = swarm::containers(&fixture.cluster, "yearly")?;
+    let refused = fixture
+        .node(1)
+        .skep_output(&["cron", "run", "yearly"])?
+        .refused()?;
     ensure!(refused.contains("runs already"), "{refused}");
     let update = [
         "service",
@@ -63,10 +66,10 @@ fn a_service_changes_while_it_runs(stage: &Fixture) -> Result<()> {
         "A=1",
         "yearly",
     ];
-    stage.docker(&update)?;
+    fixture.docker(&update)?;
     // Once the managers have handled a later change, they have also handled this one.
-    stage.create("later", &[], "1/1")?;
-    let after = swarm::containers(&stage.cluster, "yearly")?;
+    fixture.create("later", &[], "1/1")?;
+    let after = swarm::containers(&fixture.cluster, "yearly")?;
     ensure!(before.len() == 1 && before == after, "{before:?} {after:?}");
     let bad = [
         "service",
@@ -75,21 +78,21 @@ fn a_service_changes_while_it_runs(stage: &Fixture) -> Result<()> {
         "skep.cron.schedule=61 * * * *",
         "yearly",
     ];
-    let refused = stage.refused(&bad)?;
+    let refused = fixture.refused(&bad)?;
     ensure!(refused.contains("skep.cron.schedule=61 * * * *"), "{refused}");
-    stage.remove(&["yearly", "later"])
+    fixture.remove(&["yearly", "later"])
 }
 
-fn leader(stage: &Fixture) -> Result<&Node> {
+fn leader(fixture: &Fixture) -> Result<&Node> {
     let (name, _) = until("a leader", DEFAULT_TIMEOUT, || {
-        let living = stage.cluster.nodes.iter().find(|node| node.agent().is_ok());
+        let living = fixture.cluster.nodes.iter().find(|node| node.agent().is_ok());
         let rows = swarm::nodes(living.context("no agent runs")?)?;
         Ok(rows
             .into_iter()
             .find(|row| row[2] == "Leader")
             .map(|row| row[0].clone()))
     })?;
-    let node = stage.cluster.nodes.iter().find(|node| node.name() == name);
+    let node = fixture.cluster.nodes.iter().find(|node| node.name() == name);
     node.context("the leader is none of the nodes")
 }
 
@@ -103,7 +106,7 @@ fn wait_for_tick() -> Result<()> {
 }
 
 /// While leaders die, a stack for swarm-cronjob also gets its runs, one each minute.
-fn each_time_has_one_run_though_leaders_die(fixture: &Fixture) -> Result<()> {
+fn each_tick_runs_once_despite_leader_failures(fixture: &Fixture) -> Result<()> {
     deploy_stack_for_swarm_cronjob(fixture)?;
     each_tick_has_one_run(fixture)?;
     until("a complete run of the stack", DEFAULT_TIMEOUT, || {
@@ -117,8 +120,8 @@ fn each_time_has_one_run_though_leaders_die(fixture: &Fixture) -> Result<()> {
     swarm::wait_for_removal(&fixture.cluster, "old_test", DEFAULT_TIMEOUT)
 }
 
-fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
-    stage.docker(&["swarm", "update", "--task-history-limit", "100"])?;
+fn each_tick_has_one_run(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["swarm", "update", "--task-history-limit", "100"])?;
     let schedule = format!("skep.cron.schedule=*/{PERIOD} * * * * *");
     let create = [
         "service",
@@ -132,21 +135,21 @@ fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
     ];
     let labels = ["--label", &schedule, "--label", "skep.cron.concurrency=allow"];
     let program = ["--restart-condition", "none", "busybox", "true"];
-    stage.docker(&[&create[..], &labels, &program].concat())?;
+    fixture.docker(&[&create[..], &labels, &program].concat())?;
     for _ in 0..LEADER_KILLS {
-        let leader = leader(stage)?;
+        let leader = leader(fixture)?;
         wait_for_tick()?;
         leader.stop_agent(Signal::SIGKILL)?;
         until("another leader", DEFAULT_TIMEOUT, || {
-            Ok((self::leader(stage)?.number() != leader.number()).then_some(()))
+            Ok((self::leader(fixture)?.number() != leader.number()).then_some(()))
         })?;
         leader.start_agent()?;
         swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
     }
     until("a run after the last death", DEFAULT_TIMEOUT, || {
-        Ok((runs(stage.node(1), "tick")?.len() > LEADER_KILLS).then_some(()))
+        Ok((runs(fixture.node(1), "tick")?.len() > LEADER_KILLS).then_some(()))
     })?;
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -156,7 +159,7 @@ fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
         "tick",
     ])?;
     let (runs, _) = until("the end of all runs", DEFAULT_TIMEOUT, || {
-        let runs = runs(stage.node(1), "tick")?;
+        let runs = runs(fixture.node(1), "tick")?;
         ensure!(runs.iter().all(|run| run["state"] != "running"), "{runs:?}");
         Ok(Some(runs))
     })?;
@@ -178,7 +181,7 @@ fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
         steps.clone().all(|step| step == PERIOD),
         "missed or doubled: {times:?}"
     );
-    let tasks = stage.docker(&["service", "ps", "--no-trunc", "--quiet", "tick"])?;
+    let tasks = fixture.docker(&["service", "ps", "--no-trunc", "--quiet", "tick"])?;
     let tasks: BTreeSet<&str> = tasks.lines().collect();
     ensure!(
         tasks.len() == runs.len(),
@@ -187,14 +190,14 @@ fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
         runs.len()
     );
     println!("    {} runs, and {LEADER_KILLS} leaders died", runs.len());
-    stage.docker(&["swarm", "update", "--task-history-limit", "5"])?;
-    stage.remove(&["tick"])
+    fixture.docker(&["swarm", "update", "--task-history-limit", "5"])?;
+    fixture.remove(&["tick"])
 }
 
-fn deploy(stage: &Fixture) -> Result<()> {
+fn deploy(fixture: &Fixture) -> Result<()> {
     let options = ["--detach=true", "--resolve-image", "never", "--compose-file"];
     let deploy = [&["stack", "deploy"], &options[..], &[STACK, "old"]].concat();
-    stage.docker(&deploy).map(drop)
+    fixture.docker(&deploy).map(drop)
 }
 
 /// Its labels count from here on.
@@ -220,18 +223,18 @@ fn a_pending_task_is_explained(fixture: &Fixture) -> Result<()> {
     fixture.create("picky", &constraint, "0/1")?;
     let node = fixture.node(3).name();
     until("the reason", DEFAULT_TIMEOUT, || {
-        let told = fixture.node(2).skep(&["explain", "picky.1"])?;
+        let explanation = fixture.node(2).skep(&["explain", "picky.1"])?;
         ensure!(
-            told.contains(&format!("{node}: it does not meet node.labels.disk==ssd")),
-            "{told}"
+            explanation.contains(&format!("{node}: it does not meet node.labels.disk==ssd")),
+            "{explanation}"
         );
         Ok(Some(()))
     })?;
     // The suggested command works.
     fixture.docker(&["node", "update", "--label-add", "disk=ssd", node])?;
     swarm::wait_for_replicas(fixture.node(1), "picky", "1/1", DEFAULT_TIMEOUT)?;
-    let told = fixture.node(1).skep(&["explain", "picky"])?;
-    ensure!(told == "service picky runs 1 of 1 tasks", "{told}");
+    let explanation = fixture.node(1).skep(&["explain", "picky"])?;
+    ensure!(explanation == "service picky runs 1 of 1 tasks", "{explanation}");
     fixture.docker(&["node", "update", "--label-rm", "disk", node])?;
     fixture.remove(&["picky"])
 }

@@ -12,12 +12,12 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
-        "a_worker_that_cannot_write_gets_no_tasks_until_it_can",
-        a_worker_that_cannot_write_gets_no_tasks_until_it_can,
+        "worker_with_unwritable_disk_gets_no_tasks",
+        worker_with_unwritable_disk_gets_no_tasks,
     ),
     (
-        "a_manager_with_a_full_disk_waits_for_room",
-        a_manager_with_a_full_disk_waits_for_room,
+        "manager_with_full_disk_waits_for_space",
+        manager_with_full_disk_waits_for_space,
     ),
     (
         "a_manager_with_damaged_caches_loses_nothing",
@@ -51,28 +51,28 @@ fn wait_for_state(fixture: &Fixture, node: &Node, state: &str, reason: &str) -> 
     Ok(())
 }
 
-fn a_worker_that_cannot_write_gets_no_tasks_until_it_can(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
-    swarm::demote(stage.node(1), node, DEFAULT_TIMEOUT)?;
-    stage.docker(&["network", "create", "--driver", "overlay", "disks"])?;
-    let before = stage.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
+fn worker_with_unwritable_disk_gets_no_tasks(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
+    swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
+    fixture.docker(&["network", "create", "--driver", "overlay", "disks"])?;
+    let before = fixture.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
     on_a_small_disk(node, 16, || {
-        wait_for_state(stage, node, "Ready", "")?;
+        wait_for_state(fixture, node, "Ready", "")?;
         sh(
             node,
             "cat /dev/zero >/var/lib/skep/fill || test -s /var/lib/skep/fill",
         )?;
         wait_for_state(
-            stage,
+            fixture,
             node,
             "Unknown",
             "the state directory /var/lib/skep is full",
         )?;
         let status = node.skep(&["status"])?;
         ensure!(status.contains("/var/lib/skep is full"), "{status}");
-        let elsewhere = stage.create("elsewhere", &["--replicas=4"], "4/4")?;
+        let elsewhere = fixture.create("elsewhere", &["--replicas=4"], "4/4")?;
         ensure!(elsewhere.iter().all(|task| task.node != 3), "{elsewhere:?}");
-        ensure!(swarm::containers(&stage.cluster, "before")? == before);
+        ensure!(swarm::containers(&fixture.cluster, "before")? == before);
         let later = [
             "service",
             "create",
@@ -81,50 +81,50 @@ fn a_worker_that_cannot_write_gets_no_tasks_until_it_can(stage: &Fixture) -> Res
             "--name=later",
             ON_NODE3,
         ];
-        stage.docker(&[&later[..], &["--network=disks", "skep-test"]].concat())?;
+        fixture.docker(&[&later[..], &["--network=disks", "skep-test"]].concat())?;
         until("the reason why a task waits", DEFAULT_TIMEOUT, || {
             let format = "{{.CurrentState}} {{.Error}}";
-            let rows = stage.docker(&["service", "ps", "--no-trunc", "--format", format, "later"])?;
+            let rows = fixture.docker(&["service", "ps", "--no-trunc", "--format", format, "later"])?;
             ensure!(
                 rows.starts_with("Pending") && rows.contains("1 node not available for new tasks"),
                 "{rows}"
             );
             Ok(Some(()))
         })?;
-        // The node still stops the tasks that it is told to stop.
-        stage.remove(&["before", "elsewhere"])?;
+        // The node still stops the tasks on request.
+        fixture.remove(&["before", "elsewhere"])?;
         sh(node, "rm /var/lib/skep/fill")?;
-        wait_for_state(stage, node, "Ready", "")?;
-        swarm::wait_for_replicas(stage.node(1), "later", "1/1", DEFAULT_TIMEOUT)?;
+        wait_for_state(fixture, node, "Ready", "")?;
+        swarm::wait_for_replicas(fixture.node(1), "later", "1/1", DEFAULT_TIMEOUT)?;
         sh(node, "mount -o remount,ro /run/disk")?;
         wait_for_state(
-            stage,
+            fixture,
             node,
             "Unknown",
             "the state directory /var/lib/skep is read-only",
         )?;
         sh(node, "mount -o remount,rw /run/disk")?;
-        wait_for_state(stage, node, "Ready", "")
+        wait_for_state(fixture, node, "Ready", "")
     })?;
-    stage.docker(&["node", "promote", node.name()])?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
-    stage.remove(&["later"])?;
-    stage.docker(&["network", "rm", "disks"])?;
+    fixture.docker(&["node", "promote", node.name()])?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
+    fixture.remove(&["later"])?;
+    fixture.docker(&["network", "rm", "disks"])?;
     Ok(())
 }
 
 /// Only its manager stops, and starts again by itself. The node and the swarm work on.
-fn a_manager_with_a_full_disk_waits_for_room(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
-    let before = stage.create("before", &[ON_NODE3, "--publish=8126:80"], "1/1")?;
-    let large = stage.cluster.logs().join("large");
+fn manager_with_full_disk_waits_for_space(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
+    let before = fixture.create("before", &[ON_NODE3, "--publish=8126:80"], "1/1")?;
+    let large = fixture.cluster.logs().join("large");
     std::fs::write(&large, [b'x'; 500_000])?;
     let large = large.display().to_string();
     let mut names = Vec::new();
     on_a_small_disk(node, 16, || {
         // The agent has just started, which must not be reported as a fault of the other nodes.
         let status = node.skep(&["status"])?;
-        ensure!(status.contains("3 of 3 answer"), "{status}");
+        ensure!(status.contains("3 of 3 reachable"), "{status}");
         swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
         let agent = node.agent()?.pid;
         sh(
@@ -134,7 +134,7 @@ fn a_manager_with_a_full_disk_waits_for_room(stage: &Fixture) -> Result<()> {
         // The log takes what fits into the pages that it has.
         let (error, _) = until("the manager to stop", DEFAULT_TIMEOUT, || {
             let name = format!("large{}", names.len());
-            stage.docker(&["config", "create", &name, &large])?;
+            fixture.docker(&["config", "create", &name, &large])?;
             names.push(name);
             let listed = node.docker(&["node", "ls"])?;
             Ok((!listed.success()).then_some(listed.stderr))
@@ -156,8 +156,8 @@ fn a_manager_with_a_full_disk_waits_for_room(stage: &Fixture) -> Result<()> {
             doctor.starts_with("error disk: the disk of /var/lib/skep is full"),
             "{doctor}"
         );
-        wait_for_state(stage, node, "Unknown", "the disk is full")?;
-        stage.create("meanwhile", &["--replicas=2"], "2/2")?;
+        wait_for_state(fixture, node, "Unknown", "the disk is full")?;
+        fixture.create("meanwhile", &["--replicas=2"], "2/2")?;
         sh(node, "rm /var/lib/skep/fill")?;
         until("the manager to be back", DEFAULT_TIMEOUT, || {
             let services = node.docker(&["service", "ls", "--format", "{{.Name}}"])?;
@@ -165,13 +165,13 @@ fn a_manager_with_a_full_disk_waits_for_room(stage: &Fixture) -> Result<()> {
         })?;
         swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
         ensure!(node.agent()?.pid == agent, "the agent was started anew");
-        ensure!(swarm::containers(&stage.cluster, "before")? == before);
+        ensure!(swarm::containers(&fixture.cluster, "before")? == before);
         Ok(())
     })?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    stage.docker(&[&["config", "rm"], &names[..]].concat())?;
-    stage.remove(&["before", "meanwhile"])
+    fixture.docker(&[&["config", "rm"], &names[..]].concat())?;
+    fixture.remove(&["before", "meanwhile"])
 }
 
 /// Flips one bit in the middle.
@@ -183,20 +183,20 @@ fn damage(node: &Node, file: &str) -> Result<()> {
     sh(node, &script).map(|_| ())
 }
 
-fn a_manager_with_damaged_caches_loses_nothing(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
-    stage.docker(&["network", "create", "--driver", "overlay", "disks"])?;
-    let before = stage.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
+fn a_manager_with_damaged_caches_loses_nothing(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
+    fixture.docker(&["network", "create", "--driver", "overlay", "disks"])?;
+    let before = fixture.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
     node.stop_agent(Signal::SIGKILL)?;
     damage(node, ASSIGNMENT_CACHE)?;
     damage(node, DRIVER)?;
     node.start_agent()?;
     // The first request of all waits for the manager.
     node.docker_ok(&["node", "ls"])?;
-    is_kept_aside(node, ASSIGNMENT_CACHE)?;
-    is_kept_aside(node, DRIVER)?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
-    ensure!(swarm::containers(&stage.cluster, "before")? == before);
+    check_retained(node, ASSIGNMENT_CACHE)?;
+    check_retained(node, DRIVER)?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
+    ensure!(swarm::containers(&fixture.cluster, "before")? == before);
     reaches_itself(node, &before[0].name)?;
     // After a boot the containers are gone, and so is what the agent had in memory.
     let local_network = ["network", "inspect", "--format", "{{.ID}}", "disks"];
@@ -208,26 +208,26 @@ fn a_manager_with_damaged_caches_loses_nothing(stage: &Fixture) -> Result<()> {
     damage(node, DRIVER)?;
     sh(node, "rm /run/skep/driver.json /var/lib/skep/network/*.damaged")?;
     node.start_agent()?;
-    is_kept_aside(node, DRIVER)?;
+    check_retained(node, DRIVER)?;
     let (after, _) = until("another task", DEFAULT_TIMEOUT, || {
-        let now = swarm::containers(&stage.cluster, "before")?;
+        let now = swarm::containers(&fixture.cluster, "before")?;
         Ok(now.into_iter().find(|task| *task != before[0]))
     })?;
-    swarm::wait_for_replicas(stage.node(1), "before", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "before", "1/1", DEFAULT_TIMEOUT)?;
     reaches_itself(node, &after.name)?;
     ensure!(
         node.engine(&local_network)?.ok()? == known,
         "the network was made anew"
     );
     sh(node, "rm /var/lib/skep/*.damaged /var/lib/skep/network/*.damaged")?;
-    stage.remove(&["before"])?;
-    stage.docker(&["network", "rm", "disks"])?;
+    fixture.remove(&["before"])?;
+    fixture.docker(&["network", "rm", "disks"])?;
     Ok(())
 }
 
 /// Names resolve again once the node has reached its managers.
 fn reaches_itself(node: &Node, container: &str) -> Result<()> {
-    until("an answer by the service's name", DEFAULT_TIMEOUT, || {
+    until("a response by the service's name", DEFAULT_TIMEOUT, || {
         Ok(Some(swarm::responding_hosts(
             node,
             container,
@@ -238,20 +238,20 @@ fn reaches_itself(node: &Node, container: &str) -> Result<()> {
     Ok(())
 }
 
-fn is_kept_aside(node: &Node, file: &str) -> Result<()> {
+fn check_retained(node: &Node, file: &str) -> Result<()> {
     let status = node.skep(&["status"])?;
     ensure!(status.contains(&format!("{file}.damaged")), "{status}");
     Ok(())
 }
 
-fn a_node_without_docker_gets_no_tasks(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
+fn a_node_without_docker_gets_no_tasks(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
     node.without_dockerd(|| {
         wait_for_state(
-            stage,
+            fixture,
             node,
             "Unknown",
-            "the Docker Engine of this node does not answer",
+            "the Docker Engine of this node does not respond",
         )?;
         let create = [
             "service",
@@ -261,12 +261,12 @@ fn a_node_without_docker_gets_no_tasks(stage: &Fixture) -> Result<()> {
             "--name=elsewhere",
             "--replicas=3",
         ];
-        stage.docker(&[&create[..], &["skep-test"]].concat())?;
-        swarm::wait_for_replicas(stage.node(1), "elsewhere", "3/3", DEFAULT_TIMEOUT)?;
-        let nodes = stage.docker(&["service", "ps", "--format", "{{.Node}}", "elsewhere"])?;
+        fixture.docker(&[&create[..], &["skep-test"]].concat())?;
+        swarm::wait_for_replicas(fixture.node(1), "elsewhere", "3/3", DEFAULT_TIMEOUT)?;
+        let nodes = fixture.docker(&["service", "ps", "--format", "{{.Node}}", "elsewhere"])?;
         ensure!(!nodes.contains("node3"), "{nodes}");
         Ok(())
     })?;
-    wait_for_state(stage, node, "Ready", "")?;
-    stage.remove(&["elsewhere"])
+    wait_for_state(fixture, node, "Ready", "")?;
+    fixture.remove(&["elsewhere"])
 }

@@ -11,7 +11,7 @@ use skep_tests::{network, swarm, until};
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("containers_find_all_names", containers_find_all_names)];
+pub const TESTS: &[Test<Fixture>] = &[("containers_resolve_all_names", containers_resolve_all_names)];
 
 /// Plain containers are on this node.
 const NODE: usize = 2;
@@ -50,10 +50,10 @@ fn set_name_server(fixture: &Fixture, server: Ipv4Addr) -> Result<()> {
 
 /// All on one network, with service `api`. The node's own name servers change before most of the containers
 /// start.
-fn containers_find_all_names(stage: &Fixture) -> Result<()> {
+fn containers_resolve_all_names(fixture: &Fixture) -> Result<()> {
     let names = |address: Ipv4Addr, table: &str| {
         let address = address.to_string();
-        stage
+        fixture
             .cluster
             .client
             .start(&["names", table, "--listen", &address])
@@ -63,50 +63,50 @@ fn containers_find_all_names(stage: &Fixture) -> Result<()> {
         network::CLIENT_ADDRESS,
         "host.example 192.0.2.2 www.corp 192.0.2.3",
     )?;
-    let node = stage.node(NODE);
-    stage.docker(&["network", "create", "--driver", "overlay", "--attachable", "corp"])?;
+    let node = fixture.node(NODE);
+    fixture.docker(&["network", "create", "--driver", "overlay", "--attachable", "corp"])?;
     let here = format!("node.hostname=={}", node.name());
-    let place = ["--network", "corp", "--constraint", &here];
-    let api = stage.create("api", &place, "1/1")?;
-    let vip = swarm::virtual_ip(stage.node(1), "api", "corp")?.to_string();
-    finds(stage, &api[0].id, &[("host.example", "192.0.2.1")], true)?;
-    set_name_server(stage, network::CLIENT_ADDRESS)?;
-    let found = own_name_servers_come_after_the_swarm(stage, &vip, &here)
-        .and_then(|()| a_container_that_joins_later_has_all_names(stage, &vip))
-        .and_then(|()| finds(stage, &api[0].id, &[("host.example", "192.0.2.2")], false));
-    set_name_server(stage, network::OUTSIDE_ADDRESS)?;
+    let placement = ["--network", "corp", "--constraint", &here];
+    let api = fixture.create("api", &placement, "1/1")?;
+    let vip = swarm::virtual_ip(fixture.node(1), "api", "corp")?.to_string();
+    finds(fixture, &api[0].id, &[("host.example", "192.0.2.1")], true)?;
+    set_name_server(fixture, network::CLIENT_ADDRESS)?;
+    let found = custom_name_servers_come_after_swarm_dns(fixture, &vip, &here)
+        .and_then(|()| late_attached_container_resolves_all_names(fixture, &vip))
+        .and_then(|()| finds(fixture, &api[0].id, &[("host.example", "192.0.2.2")], false));
+    set_name_server(fixture, network::OUTSIDE_ADDRESS)?;
     found?;
-    daemon_json_names_the_servers(stage, &api[0].id)?;
-    stage.remove(&["api", "asker"])?;
-    stage.docker(&["network", "rm", "corp"])?;
+    daemon_json_names_the_servers(fixture, &api[0].id)?;
+    fixture.remove(&["api", "asker"])?;
+    fixture.docker(&["network", "rm", "corp"])?;
     Ok(())
 }
 
-fn daemon_json_names_the_servers(stage: &Fixture, task: &str) -> Result<()> {
+fn daemon_json_names_the_servers(fixture: &Fixture, task: &str) -> Result<()> {
     let edit = |script: &str| {
-        stage
+        fixture
             .node(NODE)
             .exec(&["sed", "-i", script, "/etc/docker/daemon.json"])?
             .ok()
     };
-    finds(stage, task, &[("host.example", "192.0.2.1")], false)?;
+    finds(fixture, task, &[("host.example", "192.0.2.1")], false)?;
     edit(&format!(r#"1a "dns": ["{}"],"#, network::CLIENT_ADDRESS))?;
-    let found = finds(stage, task, &[("host.example", "192.0.2.2")], false);
+    let found = finds(fixture, task, &[("host.example", "192.0.2.2")], false);
     edit("2d")?;
     found
 }
 
 /// The company's server is a container on the overlay, so only containers reach it.
-fn own_name_servers_come_after_the_swarm(stage: &Fixture, vip: &str, here: &str) -> Result<()> {
+fn custom_name_servers_come_after_swarm_dns(fixture: &Fixture, vip: &str, here: &str) -> Result<()> {
     let table = "www.corp 10.1.2.3 api 10.1.2.4";
     run(
-        stage,
+        fixture,
         "server",
         &["--network", "corp"],
         &["skep-testbox", "names", table],
     )?;
     let format = "{{.NetworkSettings.Networks.corp.IPAddress}}";
-    let server = stage
+    let server = fixture
         .node(NODE)
         .docker_ok(&["inspect", "--format", format, "server"])?;
     let dns = [
@@ -119,12 +119,12 @@ fn own_name_servers_come_after_the_swarm(stage: &Fixture, vip: &str, here: &str)
         "--dns-option",
         "timeout:3",
     ];
-    run(stage, "plain", &dns, &[])?;
-    let tasks = stage.create("asker", &[&dns[..], &["--constraint", here]].concat(), "1/1")?;
+    run(fixture, "plain", &dns, &[])?;
+    let tasks = fixture.create("asker", &[&dns[..], &["--constraint", here]].concat(), "1/1")?;
     let wanted = [("api", vip), ("www.corp", "10.1.2.3")];
     for container in ["plain", &tasks[0].id] {
-        finds(stage, container, &wanted, true)?;
-        let node = stage.node(NODE);
+        finds(fixture, container, &wanted, true)?;
+        let node = fixture.node(NODE);
         let text = node.docker_ok(&["exec", container, "cat", "/etc/resolv.conf"])?;
         // The container gets only one server, because some programs query all of them at once.
         let servers = text.lines().filter(|line| line.starts_with("nameserver"));
@@ -137,15 +137,15 @@ fn own_name_servers_come_after_the_swarm(stage: &Fixture, vip: &str, here: &str)
         ensure!(chosen == format!("[{server}]"), "{chosen}");
     }
     // Many programs are configured with this address of Docker's resolver.
-    let ask = ["exec", &tasks[0].id, "nslookup", "api", "127.0.0.11"];
-    let answer = stage.node(NODE).docker_ok(&ask)?;
-    ensure!(answer.contains(vip), "{answer}");
+    let query = ["exec", &tasks[0].id, "nslookup", "api", "127.0.0.11"];
+    let response = fixture.node(NODE).docker_ok(&query)?;
+    ensure!(response.contains(vip), "{response}");
     let remove = ["rm", "--force", "plain", "server"];
-    stage.node(NODE).docker_ok(&remove)?;
+    fixture.node(NODE).docker_ok(&remove)?;
     Ok(())
 }
 
-fn a_container_that_joins_later_has_all_names(fixture: &Fixture, vip: &str) -> Result<()> {
+fn late_attached_container_resolves_all_names(fixture: &Fixture, vip: &str) -> Result<()> {
     let node = fixture.node(NODE);
     let connect = ["network", "connect", "--alias"];
     node.docker_ok(&["network", "create", "own"])?;

@@ -18,12 +18,12 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
-        "an_encrypted_network_is_read_by_nobody",
-        an_encrypted_network_is_read_by_nobody,
+        "encrypted_network_leaks_no_cleartext",
+        encrypted_network_leaks_no_cleartext,
     ),
     (
-        "a_swarm_that_encrypts_always_is_read_by_nobody",
-        a_swarm_that_encrypts_always_is_read_by_nobody,
+        "always_encrypted_swarm_leaks_no_cleartext",
+        always_encrypted_swarm_leaks_no_cleartext,
     ),
 ];
 
@@ -35,22 +35,22 @@ const REQUESTS: usize = 40;
 fn count_cleartext(fixture: &Fixture, phase: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
     let listener = Sniffer::start(&fixture.cluster)?;
     work().with_context(|| phase.to_string())?;
-    let heard = listener.stop()?;
+    let stats = listener.stop()?;
     println!(
         "  {phase}: {} of {} frames could be read",
-        heard.readable, heard.frames
+        stats.readable, stats.frames
     );
-    Ok(heard.readable)
+    Ok(stats.readable)
 }
 
 /// Every task reaches the service by its name, and all of its tasks.
 fn check_from_all_tasks(fixture: &Fixture, service: &str, tasks: &[TaskContainer]) -> Result<()> {
     for task in tasks {
         let url = format!("http://{service}/");
-        let answered = swarm::responding_hosts(fixture.node(task.node), &task.id, &url, REQUESTS)?;
+        let responders = swarm::responding_hosts(fixture.node(task.node), &task.id, &url, REQUESTS)?;
         ensure!(
-            answered.len() > 1,
-            "{} is answered by {answered:?} only",
+            responders.len() > 1,
+            "{} is served by {responders:?} only",
             task.short_name()
         );
     }
@@ -122,7 +122,7 @@ fn new_keys(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
 }
 
 /// Without its agent and without WireGuard, a node's task reaches only the tasks of its own node.
-fn nothing_gets_out(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+fn check_fails_closed(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
     let node = fixture.node(task.node);
     let url = format!("http://{}/", swarm::virtual_ip(node, "safe", "closed")?);
     node.stop_agent(Signal::SIGTERM)?;
@@ -146,13 +146,16 @@ fn nothing_gets_out(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
             "{reply:?}"
         );
     }
-    ensure!(replies.iter().any(|reply| !reply.ok), "no other task was asked");
+    ensure!(
+        replies.iter().any(|reply| !reply.ok),
+        "no other task got a request"
+    );
     Ok(())
 }
 
-fn an_encrypted_network_is_read_by_nobody(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "open"])?;
-    stage.docker(&[
+fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "open"])?;
+    fixture.docker(&[
         "network",
         "create",
         "--driver",
@@ -161,136 +164,136 @@ fn an_encrypted_network_is_read_by_nobody(stage: &Fixture) -> Result<()> {
         "encrypted",
         "closed",
     ])?;
-    let shown = stage.docker(&["network", "inspect", "--format", "{{json .Options}}", "closed"])?;
+    let shown = fixture.docker(&["network", "inspect", "--format", "{{json .Options}}", "closed"])?;
     ensure!(shown.contains(r#""encrypted":"""#), "{shown}");
 
-    let plain = stage.create("plain", &["--replicas", "3", "--network", "open"], "3/3")?;
-    let readable = count_cleartext(stage, "a network that is not encrypted", || {
-        check_from_all_tasks(stage, "plain", &plain)
+    let plain = fixture.create("plain", &["--replicas", "3", "--network", "open"], "3/3")?;
+    let readable = count_cleartext(fixture, "a network that is not encrypted", || {
+        check_from_all_tasks(fixture, "plain", &plain)
     })?;
     ensure!(readable > 0, "the listener is deaf: the rest would prove nothing");
-    stage.remove(&["plain"])?;
+    fixture.remove(&["plain"])?;
 
     let mut tasks = Vec::new();
-    let none = count_cleartext(stage, "the first tasks, and the first packets", || {
-        tasks = stage.create("safe", &["--replicas", "2", "--network", "closed"], "2/2")?;
-        check_from_all_tasks(stage, "safe", &tasks)
+    let none = count_cleartext(fixture, "the first tasks, and the first packets", || {
+        tasks = fixture.create("safe", &["--replicas", "2", "--network", "closed"], "2/2")?;
+        check_from_all_tasks(fixture, "safe", &tasks)
     })?;
-    ensure!(none == 0, "{none} answers could be read");
-    let size = mtu(stage.node(tasks[0].node), &tasks[0].id)?;
+    ensure!(none == 0, "{none} responses were in cleartext");
+    let size = mtu(fixture.node(tasks[0].node), &tasks[0].id)?;
     ensure!(size == "1390", "an MTU of {size}");
 
-    let none = count_cleartext(stage, "a third node joins in", || {
-        stage.docker(&["service", "scale", "--detach", "safe=3"])?;
-        swarm::wait_for_replicas(stage.node(1), "safe", "3/3", DEFAULT_TIMEOUT)?;
-        tasks = swarm::containers(&stage.cluster, "safe")?;
-        check_from_all_tasks(stage, "safe", &tasks)
+    let none = count_cleartext(fixture, "a third node joins in", || {
+        fixture.docker(&["service", "scale", "--detach", "safe=3"])?;
+        swarm::wait_for_replicas(fixture.node(1), "safe", "3/3", DEFAULT_TIMEOUT)?;
+        tasks = swarm::containers(&fixture.cluster, "safe")?;
+        check_from_all_tasks(fixture, "safe", &tasks)
     })?;
-    ensure!(none == 0, "{none} answers could be read");
+    ensure!(none == 0, "{none} responses were in cleartext");
 
-    let none = count_cleartext(stage, "an agent restarts", || {
-        stage.node(2).restart_agent()?;
+    let none = count_cleartext(fixture, "an agent restarts", || {
+        fixture.node(2).restart_agent()?;
         // DNS starts a moment after the agent's socket.
         until("names again", DEFAULT_TIMEOUT, || {
-            check_from_all_tasks(stage, "safe", &tasks).map(Some)
+            check_from_all_tasks(fixture, "safe", &tasks).map(Some)
         })
         .map(drop)
     })?;
-    ensure!(none == 0, "{none} answers could be read");
+    ensure!(none == 0, "{none} responses were in cleartext");
 
-    let none = count_cleartext(stage, "a node gets new keys", || new_keys(stage, &tasks[0]))?;
-    ensure!(none == 0, "{none} answers could be read");
+    let none = count_cleartext(fixture, "a node gets new keys", || new_keys(fixture, &tasks[0]))?;
+    ensure!(none == 0, "{none} responses were in cleartext");
 
-    let none = count_cleartext(stage, "what encrypts is taken away", || {
-        for node in &stage.cluster.nodes {
+    let none = count_cleartext(fixture, "what encrypts is taken away", || {
+        for node in &fixture.cluster.nodes {
             end_tunnel(node)?;
         }
         let ((), took) = until("traffic again", DEFAULT_TIMEOUT, || {
-            check_from_all_tasks(stage, "safe", &tasks).map(Some)
+            check_from_all_tasks(fixture, "safe", &tasks).map(Some)
         })?;
         println!("  it came back by itself within {took:.1?}");
         Ok(())
     })?;
-    ensure!(none == 0, "{none} answers could be read");
+    ensure!(none == 0, "{none} responses were in cleartext");
 
-    let none = count_cleartext(stage, "and on one node nobody brings it back", || {
-        nothing_gets_out(stage, &tasks[0])?;
+    let none = count_cleartext(fixture, "and on one node nobody brings it back", || {
+        check_fails_closed(fixture, &tasks[0])?;
         until("traffic again", DEFAULT_TIMEOUT, || {
-            check_from_all_tasks(stage, "safe", &tasks).map(Some)
+            check_from_all_tasks(fixture, "safe", &tasks).map(Some)
         })
         .map(drop)
     })?;
-    ensure!(none == 0, "{none} answers could be read");
+    ensure!(none == 0, "{none} responses were in cleartext");
 
-    stage.remove(&["safe"])?;
+    fixture.remove(&["safe"])?;
     until("removal of the networks", Duration::from_secs(30), || {
-        stage.docker(&["network", "rm", "open", "closed"]).map(Some)
+        fixture.docker(&["network", "rm", "open", "closed"]).map(Some)
     })?;
     Ok(())
 }
 
 /// Requests through the published port of every node, which its own sockets send into the mesh.
 fn check_mesh(fixture: &Fixture, tasks: usize) -> Result<()> {
-    let mut answered = BTreeSet::new();
+    let mut responders = BTreeSet::new();
     for node in &fixture.cluster.nodes {
         let output = node.testbox(&["get", "http://127.0.0.1:8096/", "--count", "20"])?;
-        answered.extend(client::count_by_host(&client::replies(&output)?)?.into_keys());
+        responders.extend(client::count_by_host(&client::replies(&output)?)?.into_keys());
     }
-    ensure!(answered.len() == tasks, "answered by {answered:?}");
+    ensure!(responders.len() == tasks, "served by {responders:?}");
     Ok(())
 }
 
 /// Covers unencrypted networks that are in use, and the routing mesh.
-fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "any"])?;
+fn always_encrypted_swarm_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "any"])?;
     let options = ["--replicas", "3", "--network", "any", "--publish", "8096:80"];
-    let tasks = stage.create("any", &options, "3/3")?;
-    let talk = || {
-        check_from_all_tasks(stage, "any", &tasks)?;
-        check_mesh(stage, tasks.len())
+    let tasks = fixture.create("any", &options, "3/3")?;
+    let send_traffic = || {
+        check_from_all_tasks(fixture, "any", &tasks)?;
+        check_mesh(fixture, tasks.len())
     };
-    let readable = count_cleartext(stage, "a network in use", || {
-        until("the mesh", DEFAULT_TIMEOUT, || talk().map(Some)).map(drop)
+    let readable = count_cleartext(fixture, "a network in use", || {
+        until("the mesh", DEFAULT_TIMEOUT, || send_traffic().map(Some)).map(drop)
     })?;
     ensure!(readable > 0, "the listener is deaf: the rest would prove nothing");
-    let told = stage.node(1).skep(&["swarm", "encrypt"])?;
+    let output = fixture.node(1).skep(&["swarm", "encrypt"])?;
     ensure!(
-        ["any", "ingress"].iter().all(|name| told.contains(name)),
-        "{told}"
+        ["any", "ingress"].iter().all(|name| output.contains(name)),
+        "{output}"
     );
-    let node = stage.node(tasks[0].node);
+    let node = fixture.node(tasks[0].node);
     let task = &tasks[0].id;
     let kind = SessionKind::Echo;
     let pause = Duration::from_millis(10);
     let sessions = node.start_sessions(task, "any:80", kind, 6, 3 * DEFAULT_TIMEOUT, pause)?;
 
-    stage.node(2).skep(&["swarm", "encrypt", "always"])?;
-    let shown = stage.docker(&["network", "inspect", "--format", "{{json .Options}}", "any"])?;
+    fixture.node(2).skep(&["swarm", "encrypt", "always"])?;
+    let shown = fixture.docker(&["network", "inspect", "--format", "{{json .Options}}", "any"])?;
     ensure!(shown.contains(r#""encrypted":"""#), "{shown}");
     // The nodes change over one after the other.
     node.wait_until_all_applied()?;
     until("what nobody reads", DEFAULT_TIMEOUT, || {
-        Ok((count_cleartext(stage, "the swarm changes over", talk)? == 0).then_some(()))
+        Ok((count_cleartext(fixture, "the swarm changes over", send_traffic)? == 0).then_some(()))
     })?;
-    let none = count_cleartext(stage, "a swarm that encrypts always", talk)?;
-    ensure!(none == 0, "{none} answers could be read");
+    let none = count_cleartext(fixture, "a swarm that encrypts always", send_traffic)?;
+    ensure!(none == 0, "{none} responses were in cleartext");
     // The containers' interfaces still have the larger MTU of an unencrypted network.
     for address in swarm::resolve(node, task, "tasks.any")? {
         let address = address.to_string();
         node.docker_ok(&["exec", task, "ping", "-c", "3", "-s", "1400", &address])?;
     }
 
-    stage.node(2).skep(&["swarm", "encrypt", "asked"])?;
+    fixture.node(2).skep(&["swarm", "encrypt", "asked"])?;
     until("what can be read", DEFAULT_TIMEOUT, || {
-        Ok((count_cleartext(stage, "and no longer", talk)? > 0).then_some(()))
+        Ok((count_cleartext(fixture, "and no longer", send_traffic)? > 0).then_some(()))
     })?;
     node.wait_until_all_applied()?;
     for session in sessions.stop()? {
         ensure!(session.ok, "a session did not outlive the change: {session:?}");
     }
-    stage.remove(&["any"])?;
+    fixture.remove(&["any"])?;
     until("removal of the network", Duration::from_secs(30), || {
-        stage.docker(&["network", "rm", "any"]).map(Some)
+        fixture.docker(&["network", "rm", "any"]).map(Some)
     })?;
     Ok(())
 }

@@ -15,8 +15,8 @@ pub const TESTS: &[Test<Fixture>] = &[(
 const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/rich.yml");
 const SERVICES: [&str; 4] = ["rich_agent", "rich_idle", "rich_job", "rich_web"];
 
-fn deploy(stage: &Fixture, file: &str) -> Result<String> {
-    stage.docker(&[
+fn deploy(fixture: &Fixture, file: &str) -> Result<String> {
+    fixture.docker(&[
         "stack",
         "deploy",
         "--resolve-image",
@@ -42,23 +42,28 @@ fn tasks(fixture: &Fixture) -> Result<String> {
     ])
 }
 
-fn an_exported_stack_changes_nothing(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
-    deploy(stage, STACK)?;
-    swarm::wait_for_replicas(stage.node(1), "rich_web", "2/2 (max 1 per node)", DEFAULT_TIMEOUT)?;
-    let before = inspect(stage)?;
-    let tasks_before = tasks(stage)?;
+fn an_exported_stack_changes_nothing(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
+    deploy(fixture, STACK)?;
+    swarm::wait_for_replicas(
+        fixture.node(1),
+        "rich_web",
+        "2/2 (max 1 per node)",
+        DEFAULT_TIMEOUT,
+    )?;
+    let before = inspect(fixture)?;
+    let tasks_before = tasks(fixture)?;
 
-    let export = stage.node(2).skep_output(&["stack", "export", "rich"])?;
+    let export = fixture.node(2).skep_output(&["stack", "export", "rich"])?;
     let text = export.ok()?;
     ensure!(
         export.stderr.is_empty() && !text.contains("swordfish"),
         "{export}"
     );
-    let file = stage.cluster.logs().join("exported.yml");
+    let file = fixture.cluster.logs().join("exported.yml");
     std::fs::write(&file, &text)?;
-    deploy(stage, file.to_str().context("path")?).with_context(|| text.clone())?;
-    for (old, new) in before.iter().zip(inspect(stage)?) {
+    deploy(fixture, file.to_str().context("path")?).with_context(|| text.clone())?;
+    for (old, new) in before.iter().zip(inspect(fixture)?) {
         ensure!(
             old["Version"] != new["Version"],
             "{} was not deployed",
@@ -72,7 +77,7 @@ fn an_exported_stack_changes_nothing(stage: &Fixture) -> Result<()> {
         );
     }
 
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--detach",
@@ -80,21 +85,21 @@ fn an_exported_stack_changes_nothing(stage: &Fixture) -> Result<()> {
         "audio",
         "rich_idle",
     ])?;
-    let notes = stage.node(1).skep_output(&["stack", "export", "rich"])?.stderr;
+    let notes = fixture.node(1).skep_output(&["stack", "export", "rich"])?.stderr;
     let expected = "service rich_idle: a stack file cannot express TaskTemplate.ContainerSpec.Groups";
     ensure!(notes.trim() == expected, "{notes}");
-    let refusal = stage
+    let refusal = fixture
         .node(1)
         .skep_output(&["stack", "export", "poor"])?
         .refused()?;
     ensure!(refusal.contains("there is no stack poor"), "{refusal}");
     // The planner has had time to replace tasks by now.
-    ensure!(tasks(stage)? == tasks_before, "the deployment replaced a task");
+    ensure!(tasks(fixture)? == tasks_before, "the deployment replaced a task");
 
-    stage.docker(&["stack", "rm", "rich"])?;
-    swarm::wait_for_removal(&stage.cluster, "rich_web", DEFAULT_TIMEOUT)?;
+    fixture.docker(&["stack", "rm", "rich"])?;
+    swarm::wait_for_removal(&fixture.cluster, "rich_web", DEFAULT_TIMEOUT)?;
     until("the removal of the external network", DEFAULT_TIMEOUT, || {
-        stage.docker(&["network", "rm", "exported-outer"]).map(Some)
+        fixture.docker(&["network", "rm", "exported-outer"]).map(Some)
     })?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use skep_tests::until;
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("who_talks_to_whom_is_told", who_talks_to_whom_is_told)];
+pub const TESTS: &[Test<Fixture>] = &[("flows_are_reported", flows_are_reported)];
 
 const PORT: u16 = 8074;
 /// No client has such an address.
@@ -18,47 +18,47 @@ const ALLOWED: &str = "skep.ingress.allow=192.0.2.0/24";
 /// The timeout for a request that is dropped, in ms.
 const DROP_TIMEOUT_MS: &str = "300";
 
-fn who_talks_to_whom_is_told(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "talk"])?;
-    stage.docker(&["network", "create", "--driver", "overlay", "back"])?;
+fn flows_are_reported(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "talk"])?;
+    fixture.docker(&["network", "create", "--driver", "overlay", "back"])?;
     let options = |rest: &[&'static str]| [&["--network", "talk"], rest].concat();
-    stage.create("nobody", &options(&["--replicas", "0"]), "0/0")?;
+    fixture.create("nobody", &options(&["--replicas", "0"]), "0/0")?;
     let on_second = ["--constraint", "node.hostname==node2"];
     let publish = format!("{PORT}:80");
     let server = ["--network", "back", "--publish", &publish, "--label", ALLOWED];
     let server = [&["--network", "talk"], &on_second[..], &server].concat();
-    let server = stage.create("server", &server, "1/1")?;
-    let caller = stage.create("caller", &options(&on_second), "1/1")?;
+    let server = fixture.create("server", &server, "1/1")?;
+    let caller = fixture.create("caller", &options(&on_second), "1/1")?;
     let server = &server[0];
     let caller = &caller[0];
-    ensure!(!is_watched(stage.node(2))?, "nobody reads yet");
+    ensure!(!is_watched(fixture.node(2))?, "nobody reads yet");
 
     // On another node than the one that drops the packets.
-    let follow = FlowStream::start(stage.node(1), &[])?;
-    what_fails_is_told(stage, &follow, caller, server)?;
-    ensure!(is_watched(stage.node(2))?, "somebody reads");
+    let follow = FlowStream::start(fixture.node(1), &[])?;
+    failed_flows_are_reported(fixture, &follow, caller, server)?;
+    ensure!(is_watched(fixture.node(2))?, "somebody reads");
 
     drop(follow);
     until("the end of watching", DEFAULT_TIMEOUT, || {
-        for node in &stage.cluster.nodes {
+        for node in &fixture.cluster.nodes {
             if is_watched(node)? {
                 bail!("{} goes on", node.name());
             }
         }
         Ok(Some(()))
     })?;
-    let wrong = stage
+    let wrong = fixture
         .node(1)
         .skep_output(&["flows", "--service", "nobdy"])?
         .refused()?;
     ensure!(wrong.contains("nobdy not found"), "{wrong}");
-    stage.remove(&["caller", "server", "nobody"])?;
-    stage.docker(&["network", "rm", "talk", "back"])?;
+    fixture.remove(&["caller", "server", "nobody"])?;
+    fixture.docker(&["network", "rm", "talk", "back"])?;
     Ok(())
 }
 
-fn what_fails_is_told(
-    stage: &Fixture,
+fn failed_flows_are_reported(
+    fixture: &Fixture,
     follow: &FlowStream,
     caller: &TaskContainer,
     server: &TaskContainer,
@@ -82,7 +82,7 @@ fn what_fails_is_told(
                 "--timeout-ms",
                 DROP_TIMEOUT_MS,
             ];
-            stage.node(2).docker(&get).map(drop)
+            fixture.node(2).docker(&get).map(drop)
         })
     };
     let no_task = [
@@ -94,14 +94,14 @@ fn what_fails_is_told(
     let no_listener = [("/to/task", "server.1"), ("/to/port", "81"), ("/refused", "true")];
     from_caller("server:81", &no_listener)?;
     // By its address in a network that they do not share.
-    let addresses = swarm::resolve(stage.node(2), &server.id, "tasks.server.back")?;
+    let addresses = swarm::resolve(fixture.node(2), &server.id, "tasks.server.back")?;
     let back = addresses
         .first()
         .context("no address in that network")?
         .to_string();
     from_caller(&back, &[("/to/task", "server.1"), ("/dropped", "OtherNetwork")])?;
-    let url = format!("http://{}:{PORT}/", stage.node(3).address());
-    let client = stage.cluster.client.address().to_string();
+    let url = format!("http://{}:{PORT}/", fixture.node(3).address());
+    let client = fixture.cluster.client.address().to_string();
     let not_allowed = [
         ("/from/address", client.as_str()),
         ("/to/service", "server"),
@@ -109,7 +109,7 @@ fn what_fails_is_told(
     ];
     wait_for_flow(follow, &url, &not_allowed, || {
         let get = ["get", &url, "--timeout-ms", DROP_TIMEOUT_MS];
-        stage.cluster.client.testbox(&get).map(drop)
+        fixture.cluster.client.testbox(&get).map(drop)
     })
 }
 
@@ -124,6 +124,6 @@ pub fn wait_for_flow(
         act()?;
         follow.find(wanted)
     })?;
-    println!("{what}: told after {took:.1?}: {flow}");
+    println!("{what}: reported after {took:.1?}: {flow}");
     Ok(())
 }

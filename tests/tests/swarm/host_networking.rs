@@ -12,26 +12,26 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("host_servers_see_containers_on_gwbridge", |stage| {
-        with_overlay(stage, servers)
+    ("host_servers_see_containers_on_gwbridge", |fixture| {
+        with_overlay(fixture, servers)
     }),
-    ("host_bridge_networks_are_isolated", |stage| {
-        with_overlay(stage, bridges)
+    ("host_bridge_networks_are_isolated", |fixture| {
+        with_overlay(fixture, bridges)
     }),
-    ("host_ports_have_one_owner", |stage| {
-        with_overlay(stage, ports::have_one_owner)
+    ("host_ports_have_one_owner", |fixture| {
+        with_overlay(fixture, ports::have_one_owner)
     }),
-    ("host_ports_are_chosen_and_shown", |stage| {
-        with_overlay(stage, ports::are_chosen_and_shown)
+    ("host_ports_are_chosen_and_shown", |fixture| {
+        with_overlay(fixture, ports::are_chosen_and_shown)
     }),
-    ("host_ports_serve_allowed_ipv6_clients", |stage| {
-        with_overlay(stage, ports::serve_allowed_ipv6_clients)
+    ("host_ports_serve_allowed_ipv6_clients", |fixture| {
+        with_overlay(fixture, ports::serve_allowed_ipv6_clients)
     }),
-    ("host_bridge_keeps_the_default_route", |stage| {
-        with_overlay(stage, ports::stay_on_the_bridge)
+    ("host_bridge_keeps_the_default_route", |fixture| {
+        with_overlay(fixture, ports::stay_on_the_bridge)
     }),
-    ("a_container_routes_for_listed_networks", |stage| {
-        with_overlay(stage, routers::route_for_listed_networks)
+    ("a_container_routes_for_listed_networks", |fixture| {
+        with_overlay(fixture, routers::route_for_listed_networks)
     }),
 ];
 
@@ -123,8 +123,8 @@ fn gwbridge_address(node: &Node) -> Result<String> {
     node.docker_ok(&["network", "inspect", "-f", format, "docker_gwbridge"])
 }
 
-fn servers(stage: &Fixture) -> Result<()> {
-    let node = stage.node(1);
+fn servers(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     create_network(
         node,
         "-d overlay --attachable --internal --subnet 10.82.0.0/24 closed",
@@ -177,7 +177,7 @@ fn servers(stage: &Fixture) -> Result<()> {
     expect_closed(node, "inmate", &format!("{bridge}:8212"))?;
     // Only the host reaches a container at its alias.
     served(|| node.testbox(&["get", &format!("http://{alias}/")]))?;
-    let tasks = stage.create(
+    let tasks = fixture.create(
         "meshed",
         &words("-p 8213:80 --constraint node.hostname==node1"),
         "1/1",
@@ -186,11 +186,11 @@ fn servers(stage: &Fixture) -> Result<()> {
     for address in [GATEWAY, bridge, &node.address().to_string()] {
         served(|| request(node, "caller", &format!("get http://{address}:8213/")))?;
     }
-    stage.remove(&["meshed"])
+    fixture.remove(&["meshed"])
 }
 
-fn bridges(stage: &Fixture) -> Result<()> {
-    let node = stage.node(1);
+fn bridges(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     // A virtual machine behind a bridge that is not Docker's.
     let machine = run(node, "machine", "--network none")?;
     let pid = docker(node, &format!("inspect -f {{{{.State.Pid}}}} {machine}"))?;

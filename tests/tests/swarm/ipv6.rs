@@ -17,7 +17,7 @@ use super::networks::remove_ingress;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_network_has_both_families", a_network_has_both_families),
-    ("published_ports_answer_on_ipv6", published_ports_answer_on_ipv6),
+    ("published_ports_respond_on_ipv6", published_ports_respond_on_ipv6),
 ];
 
 /// Servers that listen on IPv6, too.
@@ -38,7 +38,7 @@ fn serve(fixture: &Fixture, name: &str, options: &[&str], replicas: usize) -> Re
 
 /// Waits until `name` resolves to `count` IPv6 addresses in the container, and returns them.
 fn resolve(fixture: &Fixture, from: &TaskContainer, name: &str, count: usize) -> Result<BTreeSet<String>> {
-    let ask = [
+    let query = [
         "exec",
         &from.id,
         "skep-testbox",
@@ -48,7 +48,7 @@ fn resolve(fixture: &Fixture, from: &TaskContainer, name: &str, count: usize) ->
         "AAAA",
     ];
     let (found, _) = until(&format!("{count} addresses of {name}"), DEFAULT_TIMEOUT, || {
-        let text = fixture.node(from.node).docker_ok(&ask)?;
+        let text = fixture.node(from.node).docker_ok(&query)?;
         let response: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
         let addresses = response["addresses"].as_array().into_iter().flatten();
         let found: BTreeSet<String> = addresses.filter_map(Value::as_str).map(str::to_string).collect();
@@ -75,7 +75,7 @@ fn fetch_server_infos(
     seen.collect::<Result<_>>().with_context(|| url.clone())
 }
 
-fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
+fn a_network_has_both_families(fixture: &Fixture) -> Result<()> {
     let create = [
         "network",
         "create",
@@ -85,8 +85,8 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
         "--ipv6",
     ];
     let subnets = ["--subnet", "10.71.0.0/24", "--subnet", "fd00:71::/64"];
-    stage.docker(&[&create[..], &subnets, &["both"]].concat())?;
-    let shown: Value = serde_json::from_str(&stage.docker(&["network", "inspect", "both"])?)?;
+    fixture.docker(&[&create[..], &subnets, &["both"]].concat())?;
+    let shown: Value = serde_json::from_str(&fixture.docker(&["network", "inspect", "both"])?)?;
     ensure!(shown[0]["EnableIPv6"] == true, "{shown}");
     let gateways = json!([
         {"Subnet": "10.71.0.0/24", "Gateway": "10.71.0.1"},
@@ -94,10 +94,10 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
     ]);
     ensure!(shown[0]["IPAM"]["Config"] == gateways, "{shown}");
 
-    let tasks = serve(stage, "web", &["--network", "both"], 3)?;
-    let vip = resolve(stage, &tasks[0], "web", 1)?;
-    let addresses = resolve(stage, &tasks[0], "tasks.web", 3)?;
-    let shown = stage.docker(&[
+    let tasks = serve(fixture, "web", &["--network", "both"], 3)?;
+    let vip = resolve(fixture, &tasks[0], "web", 1)?;
+    let addresses = resolve(fixture, &tasks[0], "tasks.web", 3)?;
+    let shown = fixture.docker(&[
         "service",
         "inspect",
         "--format",
@@ -109,10 +109,10 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
         "{vip:?} {shown}"
     );
     for container in &tasks {
-        resolve(stage, container, "tasks.web", 3)?;
+        resolve(fixture, container, "tasks.web", 3)?;
         let mut hosts = BTreeSet::new();
         for address in &addresses {
-            let seen = fetch_server_infos(stage, container, address, 2)?;
+            let seen = fetch_server_infos(fixture, container, address, 2)?;
             ensure!(seen.len() == 1, "{seen:?}");
             hosts.extend(seen.into_iter().map(|[host, client]| {
                 // A task that calls itself does so from its own address, as all others do.
@@ -121,13 +121,13 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
         }
         ensure!(hosts.len() == 3 && hosts.iter().all(|(_, own)| *own), "{hosts:?}");
         for vip in &vip {
-            let seen = fetch_server_infos(stage, container, vip, 60)?;
+            let seen = fetch_server_infos(fixture, container, vip, 60)?;
             let hosts: BTreeSet<&String> = seen.iter().map(|[host, _]| host).collect();
             ensure!(hosts.len() == 3, "the VIP leads to {hosts:?}");
         }
     }
 
-    let follow = FlowStream::start(stage.node(1), &["--service", "web"])?;
+    let follow = FlowStream::start(fixture.node(1), &["--service", "web"])?;
     // After some calls, the VIP leads to another task. A task's calls to itself do not leave its container.
     for address in &vip {
         let from = tasks[0].name.rsplit_once('.').context("no task's name")?.0;
@@ -136,7 +136,7 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
             &follow,
             address,
             &[&to[..], &[("/network", "both")]].concat(),
-            || fetch_server_infos(stage, &tasks[0], address, 1).map(drop),
+            || fetch_server_infos(fixture, &tasks[0], address, 1).map(drop),
         )?;
     }
     drop(follow);
@@ -152,34 +152,34 @@ fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
         "skep-test",
     ];
     let get = ["skep-testbox", "get", "http://[fd00:71::2]/"];
-    let replies = client::replies(&stage.node(2).docker(&[&run[..], &get].concat())?)?;
-    let seen = replies.first().context("no answer")?.server_info()?;
+    let replies = client::replies(&fixture.node(2).docker(&[&run[..], &get].concat())?)?;
+    let seen = replies.first().context("no response")?.server_info()?;
     ensure!(seen.client == "fd00:71::99", "{seen:?}");
-    stage.remove(&["web"])?;
-    stage.docker(&["network", "rm", "both"])?;
+    fixture.remove(&["web"])?;
+    fixture.docker(&["network", "rm", "both"])?;
     Ok(())
 }
 
 /// Client and nodes are on an IPv6 network; the ingress network is one of both families.
-fn published_ports_answer_on_ipv6(stage: &Fixture) -> Result<()> {
+fn published_ports_respond_on_ipv6(fixture: &Fixture) -> Result<()> {
     let client = "2001:db8:50::100";
     let add = |address: &str| format!("ip address replace {address}/64 dev eth0 nodad");
-    stage.cluster.client.exec(&["sh", "-c", &add(client)])?.ok()?;
+    fixture.cluster.client.exec(&["sh", "-c", &add(client)])?.ok()?;
     let address = |number: usize| format!("2001:db8:50::{number}");
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         node.exec(&["sh", "-c", &add(&address(node.number()))])?.ok()?;
     }
-    remove_ingress(stage, "ingress")?.ok()?;
+    remove_ingress(fixture, "ingress")?.ok()?;
     let create = ["network", "create", "--driver", "overlay", "--ingress", "--ipv6"];
-    stage.docker(&[&create[..], &["mine"]].concat())?;
+    fixture.docker(&[&create[..], &["mine"]].concat())?;
     // The tasks' default route is another network's, which has no IPv6.
-    stage.docker(&["network", "create", "--driver", "overlay", "app"])?;
+    fixture.docker(&["network", "create", "--driver", "overlay", "app"])?;
     let options = ["--network", "app", "--publish", "8072:80"];
-    let tasks = serve(stage, "web", &options, 2)?;
-    for node in &stage.cluster.nodes {
+    let tasks = serve(fixture, "web", &options, 2)?;
+    for node in &fixture.cluster.nodes {
         let url = format!("http://[{}]:8072/", address(node.number()));
         until(&format!("both tasks by {url}"), DEFAULT_TIMEOUT, || {
-            let replies = stage.cluster.client.get(&url, 16)?;
+            let replies = fixture.cluster.client.get(&url, 16)?;
             let seen = replies.iter().map(|reply| reply.server_info());
             let seen = seen.collect::<Result<Vec<_>>>()?;
             ensure!(seen.iter().all(|seen| seen.client == client), "{seen:?}");
@@ -188,13 +188,13 @@ fn published_ports_answer_on_ipv6(stage: &Fixture) -> Result<()> {
             Ok(Some(()))
         })?;
         // IPv4 still works.
-        stage
+        fixture
             .cluster
             .client
             .get(&format!("http://{}:8072/", node.address()), 1)?[0]
             .server_info()?;
     }
-    let follow = FlowStream::start(stage.node(1), &["--service", "web"])?;
+    let follow = FlowStream::start(fixture.node(1), &["--service", "web"])?;
     let url = format!("http://[{}]:8072/", address(3));
     let from_outside = [
         ("/from/address", client),
@@ -202,20 +202,20 @@ fn published_ports_answer_on_ipv6(stage: &Fixture) -> Result<()> {
         ("/to/port", "80"),
     ];
     wait_for_flow(&follow, &url, &from_outside, || {
-        stage.cluster.client.get(&url, 1).map(drop)
+        fixture.cluster.client.get(&url, 1).map(drop)
     })?;
     drop(follow);
-    a_vpn_takes_the_default_route(stage, &tasks[0])?;
-    stage.remove(&["web"])?;
-    stage.docker(&["network", "rm", "app"])?;
-    remove_ingress(stage, "mine")?.ok()?;
+    a_vpn_takes_the_default_route(fixture, &tasks[0])?;
+    fixture.remove(&["web"])?;
+    fixture.docker(&["network", "rm", "app"])?;
+    remove_ingress(fixture, "mine")?.ok()?;
     let create = ["network", "create", "--driver", "overlay", "--ingress"];
-    stage.docker(&[&create[..], &["--subnet", "10.255.0.0/16", "ingress"]].concat())?;
+    fixture.docker(&[&create[..], &["--subnet", "10.255.0.0/16", "ingress"]].concat())?;
     Ok(())
 }
 
-fn a_vpn_takes_the_default_route(stage: &Fixture, task: &TaskContainer) -> Result<()> {
-    let node = stage.node(task.node);
+fn a_vpn_takes_the_default_route(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+    let node = fixture.node(task.node);
     let pid = node
         .engine(&["inspect", "--format", "{{.State.Pid}}", &task.id])?
         .ok()?;

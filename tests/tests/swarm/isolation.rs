@@ -67,7 +67,7 @@ impl Tenant {
 
 /// Returns the targets from which the container got a response.
 fn reachable_targets(fixture: &Fixture, from: &TaskContainer, targets: &[String]) -> Result<Vec<String>> {
-    // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also
+    // All targets are tried at once, because a dropped request takes the full timeout. An unknown name also
     // counts as unreachable.
     let line = format!(
         "for target in {}; do \
@@ -83,12 +83,12 @@ fn reachable_targets(fixture: &Fixture, from: &TaskContainer, targets: &[String]
 }
 
 /// Every task of every network tries all targets of the other networks. Its own VIP is the control.
-fn check(fixture: &Fixture, parties: &[Tenant], when: &str) -> Result<()> {
+fn check(fixture: &Fixture, tenants: &[Tenant], when: &str) -> Result<()> {
     thread::scope(|scope| {
-        let tries: Vec<_> = parties
+        let tries: Vec<_> = tenants
             .iter()
             .flat_map(|own| own.tasks.iter().map(move |task| (own, task)))
-            .map(|(own, task)| scope.spawn(move || check_one(fixture, parties, own, task)))
+            .map(|(own, task)| scope.spawn(move || check_one(fixture, tenants, own, task)))
             .collect();
         tries.into_iter().try_for_each(|one| {
             one.join()
@@ -98,57 +98,63 @@ fn check(fixture: &Fixture, parties: &[Tenant], when: &str) -> Result<()> {
     })
 }
 
-fn check_one(stage: &Fixture, parties: &[Tenant], own: &Tenant, task: &TaskContainer) -> Result<()> {
-    let others = parties.iter().filter(|other| other.name != own.name);
+fn check_one(fixture: &Fixture, tenants: &[Tenant], own: &Tenant, task: &TaskContainer) -> Result<()> {
+    let others = tenants.iter().filter(|other| other.name != own.name);
     let mut targets: Vec<String> = others.flat_map(Tenant::targets).collect();
     // Ports that are not published, on the nodes themselves.
-    targets.extend(stage.cluster.nodes.iter().map(|node| node.address().to_string()));
+    targets.extend(
+        fixture
+            .cluster
+            .nodes
+            .iter()
+            .map(|node| node.address().to_string()),
+    );
     let own_vip = own.vip.to_string();
     targets.push(own_vip.clone());
     // On a busy machine, an attempt in which even the task's own VIP times out proves nothing.
     let (open, _) = until("a reachable target", DEFAULT_TIMEOUT, || {
-        let open = reachable_targets(stage, task, &targets)?;
+        let open = reachable_targets(fixture, task, &targets)?;
         Ok((!open.is_empty()).then_some(open))
     })?;
     ensure!(open == [own_vip], "{} got through {open:?}", task.short_name());
     Ok(())
 }
 
-fn networks_do_not_see_each_other(stage: &Fixture) -> Result<()> {
+fn networks_do_not_see_each_other(fixture: &Fixture) -> Result<()> {
     for (name, prefix, options) in NETWORKS {
         let subnet = format!("{prefix}.0/24");
         let create = ["network", "create", "--driver", "overlay", "--subnet", &subnet];
-        stage.docker(&[&create[..], options, &[name]].concat())?;
-        stage.create(name, &["--mode", "global", "--network", name], "3/3")?;
+        fixture.docker(&[&create[..], options, &[name]].concat())?;
+        fixture.create(name, &["--mode", "global", "--network", name], "3/3")?;
     }
-    let parties = || -> Result<Vec<Tenant>> {
-        let parties = NETWORKS.iter().map(|network| Tenant::discover(stage, *network));
-        parties.collect()
+    let tenants = || -> Result<Vec<Tenant>> {
+        let tenants = NETWORKS.iter().map(|network| Tenant::discover(fixture, *network));
+        tenants.collect()
     };
-    let before = parties()?;
-    check(stage, &before, "at first")?;
-    for node in &stage.cluster.nodes {
+    let before = tenants()?;
+    check(fixture, &before, "at first")?;
+    for node in &fixture.cluster.nodes {
         node.exec(&["nft", "flush", "ruleset"])?.ok()?;
     }
-    check(stage, &before, "without a firewall")?;
-    for node in &stage.cluster.nodes {
+    check(fixture, &before, "without a firewall")?;
+    for node in &fixture.cluster.nodes {
         until("the node's own rules again", DEFAULT_TIMEOUT, || {
             let listed = node.exec(&["nft", "list", "table", "inet", "skep"])?;
             Ok(listed.ok().is_ok().then_some(()))
         })?;
     }
-    stage.node(2).restart_dockerd()?;
+    fixture.node(2).restart_dockerd()?;
     until(
         "tasks on the node whose dockerd was restarted",
         DEFAULT_TIMEOUT,
         || {
-            let tasks = swarm::containers(&stage.cluster, "red")?;
+            let tasks = swarm::containers(&fixture.cluster, "red")?;
             Ok(tasks.iter().any(|task| task.node == 2).then_some(()))
         },
     )?;
-    check(stage, &parties()?, "after a restart of dockerd")?;
+    check(fixture, &tenants()?, "after a restart of dockerd")?;
     let names = NETWORKS.map(|(name, _, _)| name);
-    stage.remove(&names)?;
-    stage.docker(&[&["network", "rm"], &names[..]].concat())?;
+    fixture.remove(&names)?;
+    fixture.docker(&[&["network", "rm"], &names[..]].concat())?;
     Ok(())
 }

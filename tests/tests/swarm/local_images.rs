@@ -252,10 +252,10 @@ fn deploy_until_cut(fixture: &Fixture, node: &Node) -> Result<String> {
     )?;
     let (cut, deployed) = std::thread::scope(|scope| {
         let deploying = scope.spawn(|| deploy(fixture, fixture.node(1)));
-        let begun = until("the transfer", DEFAULT_TIMEOUT, || {
+        let started = until("the transfer", DEFAULT_TIMEOUT, || {
             Ok((copies()? > before).then_some(()))
         });
-        let cut = begun.and_then(|_| node.cut());
+        let cut = started.and_then(|_| node.cut());
         (
             cut,
             deploying

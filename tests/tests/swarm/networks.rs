@@ -16,10 +16,7 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("several_subnets_are_one_network", several_subnets_are_one_network),
-    (
-        "a_network_has_its_options_and_its_end",
-        a_network_has_its_options_and_its_end,
-    ),
+    ("network_options_and_removal", network_options_and_removal),
     (
         "subnets_leave_local_networks_alone",
         subnets_leave_local_networks_alone,
@@ -30,8 +27,8 @@ pub const TESTS: &[Test<Fixture>] = &[
         networks_of_a_running_service_change,
     ),
     (
-        "nodes_own_networks_serve_services",
-        nodes_own_networks_serve_services,
+        "services_use_node_local_networks",
+        services_use_node_local_networks,
     ),
     (
         "a_task_is_in_the_lan_and_on_an_overlay",
@@ -43,12 +40,12 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-fn create(stage: &Fixture, name: &str, options: &[&str]) -> Result<()> {
-    stage.docker(&[&["network", "create", "--driver", "overlay"], options, &[name]].concat())?;
+fn create(fixture: &Fixture, name: &str, options: &[&str]) -> Result<()> {
+    fixture.docker(&[&["network", "create", "--driver", "overlay"], options, &[name]].concat())?;
     Ok(())
 }
 
-/// The container asks each server once.
+/// The container queries each server once.
 fn reaches(fixture: &Fixture, container: &TaskContainer, servers: &[String]) -> Result<()> {
     let line = format!(
         "for server in {}; do skep-testbox get http://$server/; done",
@@ -119,7 +116,7 @@ fn several_subnets_are_one_network(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn a_network_has_its_options_and_its_end(stage: &Fixture) -> Result<()> {
+fn network_options_and_removal(fixture: &Fixture) -> Result<()> {
     let reserved = "spare=10.65.0.3";
     let options = [
         "--subnet",
@@ -134,39 +131,39 @@ fn a_network_has_its_options_and_its_end(stage: &Fixture) -> Result<()> {
         "--opt",
         "com.docker.network.driver.mtu=1400",
     ];
-    create(stage, "small", &options)?;
-    let listed = stage.docker(&["network", "ls", "--quiet", "--filter", "label=tier=small"])?;
+    create(fixture, "small", &options)?;
+    let listed = fixture.docker(&["network", "ls", "--quiet", "--filter", "label=tier=small"])?;
     ensure!(listed.lines().count() == 1, "{listed}");
     // Six addresses: gateway, reserved, VIP and three tasks.
-    let few = stage.create("few", &["--network", "small", "--replicas", "4"], "3/4")?;
+    let few = fixture.create("few", &["--network", "small", "--replicas", "4"], "3/4")?;
     until("the reason of the fourth", DEFAULT_TIMEOUT, || {
-        let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "few"])?;
+        let errors = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "few"])?;
         ensure!(errors.contains("could not find an available IP"), "{errors}");
         Ok(Some(()))
     })?;
-    let found = addresses(stage, &few[0], "few", 3)?;
+    let found = addresses(fixture, &few[0], "few", 3)?;
     ensure!(!found.contains(&Ipv4Addr::new(10, 65, 0, 3)), "{found:?}");
     let mtu = ["exec", &few[0].id, "sh", "-c", "cat /sys/class/net/eth*/mtu"];
-    let mtu = stage.node(few[0].node).docker_ok(&mtu)?;
+    let mtu = fixture.node(few[0].node).docker_ok(&mtu)?;
     ensure!(mtu == "1350", "{mtu}");
-    let error = stage.refused(&["run", "--rm", "--network", "small", "busybox", "true"])?;
+    let error = fixture.refused(&["run", "--rm", "--network", "small", "busybox", "true"])?;
     ensure!(error.contains("could not find an available IP"), "{error}");
-    let error = stage.refused(&["service", "create", "--network", "small", "skep-test"])?;
+    let error = fixture.refused(&["service", "create", "--network", "small", "skep-test"])?;
     ensure!(
         error.contains("could not find an available IP while allocating VIP"),
         "{error}"
     );
-    let error = stage.refused(&["network", "rm", "small"])?;
+    let error = fixture.refused(&["network", "rm", "small"])?;
     ensure!(error.contains("is in use by service"), "{error}");
-    stage.remove(&["few"])?;
+    fixture.remove(&["few"])?;
     // A freed address is available at once, also to the replacement of the container that had it.
     let run = ["run", "--detach", "--name", "fixed", "--network", "small"];
     for _ in 0..2 {
         let options = ["--ip", "10.65.0.2", "busybox", "sleep", "1000"];
-        stage.docker(&[&run[..], &options].concat())?;
-        stage.docker(&["rm", "--force", "fixed"])?;
+        fixture.docker(&[&run[..], &options].concat())?;
+        fixture.docker(&["rm", "--force", "fixed"])?;
     }
-    stage.docker(&["network", "rm", "small"])?;
+    fixture.docker(&["network", "rm", "small"])?;
     Ok(())
 }
 
@@ -194,7 +191,7 @@ pub fn remove_ingress(fixture: &Fixture, name: &str) -> Result<Output> {
     command::run(shell.args(["-c", &format!("echo y | {remove}")]), DEFAULT_TIMEOUT)
 }
 
-/// Each node answers on the published port.
+/// Each node responds on the published port.
 fn is_published(fixture: &Fixture, port: u16) -> Result<()> {
     for node in &fixture.cluster.nodes {
         until(
@@ -215,42 +212,42 @@ fn is_published(fixture: &Fixture, port: u16) -> Result<()> {
     Ok(())
 }
 
-fn the_ingress_network_is_replaced(stage: &Fixture) -> Result<()> {
+fn the_ingress_network_is_replaced(fixture: &Fixture) -> Result<()> {
     let publish = ["--publish", "8060:80", "--replicas", "2"];
-    stage.create("before", &publish, "2/2")?;
-    is_published(stage, 8060)?;
-    let error = remove_ingress(stage, "ingress")?.refused()?;
+    fixture.create("before", &publish, "2/2")?;
+    is_published(fixture, 8060)?;
+    let error = remove_ingress(fixture, "ingress")?.refused()?;
     ensure!(
         error.contains("ingress network cannot be removed because service"),
         "{error}"
     );
-    stage.remove(&["before"])?;
-    remove_ingress(stage, "ingress")?.ok()?;
-    let error = stage.refused(&["service", "create", "--publish", "8060:80", "skep-test"])?;
+    fixture.remove(&["before"])?;
+    remove_ingress(fixture, "ingress")?.ok()?;
+    let error = fixture.refused(&["service", "create", "--publish", "8060:80", "skep-test"])?;
     ensure!(
         error.contains("service needs ingress network, but no ingress network is present"),
         "{error}"
     );
-    stage.create("inside", &[], "1/1")?;
+    fixture.create("inside", &[], "1/1")?;
     let mtu = "com.docker.network.driver.mtu=1300";
     create(
-        stage,
+        fixture,
         "mine",
         &["--ingress", "--subnet", "10.66.0.0/24", "--opt", mtu],
     )?;
-    let error = stage.refused(&["network", "create", "--driver", "overlay", "--ingress", "second"])?;
+    let error = fixture.refused(&["network", "create", "--driver", "overlay", "--ingress", "second"])?;
     ensure!(error.contains("is already present"), "{error}");
-    let tasks = stage.create("after", &publish, "2/2")?;
-    is_published(stage, 8060)?;
+    let tasks = fixture.create("after", &publish, "2/2")?;
+    is_published(fixture, 8060)?;
     let show = ["exec", &tasks[0].id, "ip", "-4", "address", "show", "eth0"];
-    let shown = stage.node(tasks[0].node).docker_ok(&show)?;
+    let shown = fixture.node(tasks[0].node).docker_ok(&show)?;
     ensure!(
         shown.contains(" 10.66.0.") && shown.contains("mtu 1250"),
         "{shown}"
     );
-    stage.remove(&["after", "inside"])?;
-    remove_ingress(stage, "mine")?.ok()?;
-    create(stage, "ingress", &["--ingress", "--subnet", "10.255.0.0/16"])
+    fixture.remove(&["after", "inside"])?;
+    remove_ingress(fixture, "mine")?.ok()?;
+    create(fixture, "ingress", &["--ingress", "--subnet", "10.255.0.0/16"])
 }
 
 /// Names that a container on the network finds, each with the number of its addresses.
@@ -266,19 +263,19 @@ fn names(fixture: &Fixture, from: &TaskContainer, wanted: &[(&str, usize)]) -> R
     Ok(())
 }
 
-fn networks_of_a_running_service_change(stage: &Fixture) -> Result<()> {
-    create(stage, "left", &["--attachable"])?;
-    create(stage, "right", &[])?;
-    let look = |network: &str| stage.create(&format!("on-{network}"), &["--network", network], "1/1");
-    let left = look("left")?;
-    let right = look("right")?;
+fn networks_of_a_running_service_change(fixture: &Fixture) -> Result<()> {
+    create(fixture, "left", &["--attachable"])?;
+    create(fixture, "right", &[])?;
+    let create_on = |network: &str| fixture.create(&format!("on-{network}"), &["--network", network], "1/1");
+    let left = create_on("left")?;
+    let right = create_on("right")?;
     let named = "name=left,alias=shop,driver-opt=com.example.note=kept";
     let alone = ["--network", named, "--replicas", "2", "--endpoint-mode", "dnsrr"];
-    stage.create("web", &alone, "2/2")?;
-    names(stage, &left[0], &[("web", 2), ("shop", 2), ("tasks.shop", 2)])?;
-    names(stage, &right[0], &[("web", 0)])?;
+    fixture.create("web", &alone, "2/2")?;
+    names(fixture, &left[0], &[("web", 2), ("shop", 2), ("tasks.shop", 2)])?;
+    names(fixture, &right[0], &[("web", 0)])?;
     let format = "{{json (index .Spec.TaskTemplate.Networks 0).DriverOpts}}";
-    let options = stage.docker(&["service", "inspect", "--format", format, "web"])?;
+    let options = fixture.docker(&["service", "inspect", "--format", format, "web"])?;
     ensure!(options == r#"{"com.example.note":"kept"}"#, "{options}");
 
     let update = [
@@ -289,27 +286,27 @@ fn networks_of_a_running_service_change(stage: &Fixture) -> Result<()> {
         "vip",
         "--network-add",
     ];
-    stage.docker(&[&update[..], &["name=right,alias=store", "web"]].concat())?;
+    fixture.docker(&[&update[..], &["name=right,alias=store", "web"]].concat())?;
     names(
-        stage,
+        fixture,
         &left[0],
         &[("web", 1), ("shop", 1), ("tasks.web", 2), ("store", 0)],
     )?;
     names(
-        stage,
+        fixture,
         &right[0],
         &[("web", 1), ("store", 1), ("tasks.store", 2), ("shop", 0)],
     )?;
-    reaches(stage, &left[0], &["web".into(), "shop".into()])?;
-    reaches(stage, &right[0], &["web".into(), "store".into()])?;
-    is_shown(stage, "right")?;
+    reaches(fixture, &left[0], &["web".into(), "shop".into()])?;
+    reaches(fixture, &right[0], &["web".into(), "store".into()])?;
+    is_shown(fixture, "right")?;
 
-    stage.docker(&["service", "update", "--detach", "--network-rm", "left", "web"])?;
-    names(stage, &left[0], &[("web", 0), ("shop", 0)])?;
-    names(stage, &right[0], &[("web", 1), ("tasks.web", 2)])?;
-    reaches(stage, &right[0], &["web".into()])?;
-    stage.remove(&["web", "on-left", "on-right"])?;
-    stage.docker(&["network", "rm", "left", "right"])?;
+    fixture.docker(&["service", "update", "--detach", "--network-rm", "left", "web"])?;
+    names(fixture, &left[0], &[("web", 0), ("shop", 0)])?;
+    names(fixture, &right[0], &[("web", 1), ("tasks.web", 2)])?;
+    reaches(fixture, &right[0], &["web".into()])?;
+    fixture.remove(&["web", "on-left", "on-right"])?;
+    fixture.docker(&["network", "rm", "left", "right"])?;
     Ok(())
 }
 
@@ -326,14 +323,14 @@ fn is_shown(fixture: &Fixture, network: &str) -> Result<()> {
     Ok(())
 }
 
-fn nodes_own_networks_serve_services(fixture: &Fixture) -> Result<()> {
+fn services_use_node_local_networks(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(2);
-    let place = format!("node.hostname=={}", node.name());
-    let place = ["--constraint", place.as_str()];
+    let placement = format!("node.hostname=={}", node.name());
+    let placement = ["--constraint", placement.as_str()];
     let on_host = ["--network", "host"];
     let server = ["skep-test", "skep-testbox", "serve", "--port", "8070"];
     let create = ["service", "create", "--quiet", "--detach", "--name", "on-host"];
-    fixture.docker(&[&create[..], &place, &on_host, &server].concat())?;
+    fixture.docker(&[&create[..], &placement, &on_host, &server].concat())?;
     swarm::wait_for_replicas(fixture.node(1), "on-host", "1/1", DEFAULT_TIMEOUT)?;
     let publish = [
         "--network",
@@ -341,7 +338,7 @@ fn nodes_own_networks_serve_services(fixture: &Fixture) -> Result<()> {
         "--publish",
         "mode=host,published=8071,target=80",
     ];
-    fixture.create("on-bridge", &[&place[..], &publish].concat(), "1/1")?;
+    fixture.create("on-bridge", &[&placement[..], &publish].concat(), "1/1")?;
     for port in [8070, 8071] {
         until(&format!("port {port}"), DEFAULT_TIMEOUT, || {
             let url = format!("http://{}:{port}/", node.address());
@@ -367,7 +364,7 @@ fn nodes_own_networks_serve_services(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["on-host", "on-bridge", "both"])
 }
 
-fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Fixture) -> Result<()> {
+fn a_task_is_in_the_lan_and_on_an_overlay(fixture: &Fixture) -> Result<()> {
     let settings = [
         &["network", "create", "--config-only", "--opt", "parent=eth0"][..],
         &["--subnet", "192.168.50.0/24", "--ip-range", "192.168.50.160/28"],
@@ -375,7 +372,7 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Fixture) -> Result<()> {
     ]
     .concat();
     for number in 1..=3 {
-        stage.node(number).docker_ok(&settings)?;
+        fixture.node(number).docker_ok(&settings)?;
     }
     let lan = [
         "--driver",
@@ -385,22 +382,22 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Fixture) -> Result<()> {
         "--config-from",
         "settings",
     ];
-    stage.docker(&[&["network", "create"], &lan[..], &["lan"]].concat())?;
-    create(stage, "inner", &[])?;
-    stage.create("behind", &["--network", "inner"], "1/1")?;
-    let task = &stage.create("both", &["--network", "lan", "--network", "inner"], "1/1")?[0];
-    reaches(stage, task, &["behind".into()])?;
-    let node = stage.node(task.node);
+    fixture.docker(&[&["network", "create"], &lan[..], &["lan"]].concat())?;
+    create(fixture, "inner", &[])?;
+    fixture.create("behind", &["--network", "inner"], "1/1")?;
+    let task = &fixture.create("both", &["--network", "lan", "--network", "inner"], "1/1")?[0];
+    reaches(fixture, task, &["behind".into()])?;
+    let node = fixture.node(task.node);
     let address = "{{(index .NetworkSettings.Networks \"lan\").IPAddress}}";
     let address = node.docker_ok(&["inspect", "--format", address, &task.id])?;
     let url = format!("http://{}/", address.trim());
-    stage.cluster.client.get(&url, 1)?[0].server_info()?;
+    fixture.cluster.client.get(&url, 1)?[0].server_info()?;
     let routes = node.docker_ok(&["exec", &task.id, "ip", "route"])?;
     ensure!(routes.contains("default via 192.168.50.254"), "{routes}");
-    stage.remove(&["both", "behind"])?;
-    stage.docker(&["network", "rm", "lan", "inner"])?;
+    fixture.remove(&["both", "behind"])?;
+    fixture.docker(&["network", "rm", "lan", "inner"])?;
     for number in 1..=3 {
-        let node = stage.node(number);
+        let node = fixture.node(number);
         // Docker keeps it while a network needs it.
         until("no node has a part of it left", DEFAULT_TIMEOUT, || {
             Ok(node.docker_ok(&["network", "rm", "settings"]).ok())
@@ -436,8 +433,8 @@ fn only_tasks_with_a_firewall_are_tracked(fixture: &Fixture) -> Result<()> {
     );
     // The address of the Engine's resolver is still translated. That resolver knows the containers of its
     // node.
-    let ask = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
-    fixture.node(plain[0].node).docker_ok(&ask)?;
+    let query = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
+    fixture.node(plain[0].node).docker_ok(&query)?;
     fixture.remove(&["plain", "guarded"])?;
     fixture.docker(&["network", "rm", "quick"])?;
     Ok(())

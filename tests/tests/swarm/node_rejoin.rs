@@ -14,24 +14,21 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
-        "a_node_that_left_joins_again_as_a_new_one",
-        a_node_that_left_joins_again_as_a_new_one,
+        "node_rejoins_with_new_id_after_leave",
+        node_rejoins_with_new_id_after_leave,
     ),
     (
-        "a_node_that_was_wiped_joins_again_as_a_new_one",
-        a_node_that_was_wiped_joins_again_as_a_new_one,
+        "node_rejoins_with_new_id_after_wipe",
+        node_rejoins_with_new_id_after_wipe,
     ),
-    (
-        "a_worker_goes_on_from_another_address",
-        a_worker_goes_on_from_another_address,
-    ),
+    ("worker_survives_address_change", worker_survives_address_change),
 ];
 
 const PORT: &str = "8124";
 
 /// Creates a global service with a network and a port. A node that returns must get all of these again.
-fn create_everywhere(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "all"])?;
+fn create_everywhere(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "all"])?;
     let published = format!("{PORT}:80");
     let options = [
         "--mode",
@@ -41,7 +38,7 @@ fn create_everywhere(stage: &Fixture) -> Result<()> {
         "--publish",
         published.as_str(),
     ];
-    stage.create("everywhere", &options, "3/3")?;
+    fixture.create("everywhere", &options, "3/3")?;
     Ok(())
 }
 
@@ -67,25 +64,25 @@ fn id_of(fixture: &Fixture, node: &Node) -> Result<String> {
 }
 
 /// Joins as a manager and waits until the node has all that the others have.
-fn join(stage: &Fixture, node: &Node) -> Result<()> {
-    let token = stage.docker(&["swarm", "join-token", "--quiet", "manager"])?;
-    let manager = format!("{}:2377", stage.node(1).address());
+fn join(fixture: &Fixture, node: &Node) -> Result<()> {
+    let token = fixture.docker(&["swarm", "join-token", "--quiet", "manager"])?;
+    let manager = format!("{}:2377", fixture.node(1).address());
     node.docker_ok(&["swarm", "join", "--token", &token, &manager])?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
-    swarm::wait_for_replicas(stage.node(1), "everywhere", "3/3", DEFAULT_TIMEOUT)?;
-    until("an answer through the node", DEFAULT_TIMEOUT, || {
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "everywhere", "3/3", DEFAULT_TIMEOUT)?;
+    until("a response through the node", DEFAULT_TIMEOUT, || {
         let url = format!("http://{}:{PORT}/", node.address());
-        let answers = stage.cluster.client.get(&url, 1)?;
-        Ok(answers[0].ok.then_some(()))
+        let responses = fixture.cluster.client.get(&url, 1)?;
+        Ok(responses[0].ok.then_some(()))
     })?;
     Ok(())
 }
 
-fn a_node_that_left_joins_again_as_a_new_one(stage: &Fixture) -> Result<()> {
-    create_everywhere(stage)?;
-    let node = stage.node(3);
-    let id = id_of(stage, node)?;
-    swarm::demote(stage.node(1), node, DEFAULT_TIMEOUT)?;
+fn node_rejoins_with_new_id_after_leave(fixture: &Fixture) -> Result<()> {
+    create_everywhere(fixture)?;
+    let node = fixture.node(3);
+    let id = id_of(fixture, node)?;
+    swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
     node.docker_ok(&["swarm", "leave"])?;
     let left = node.engine(&["ps", "--all", "--quiet"])?.ok()?;
     ensure!(left.is_empty(), "containers of a swarm that it left: {left}");
@@ -93,14 +90,14 @@ fn a_node_that_left_joins_again_as_a_new_one(stage: &Fixture) -> Result<()> {
         .engine(&["network", "ls", "--quiet", "--filter", "driver=skep"])?
         .ok()?;
     ensure!(left.is_empty(), "networks of a swarm that it left: {left}");
-    forget(stage, &id)?;
-    swarm::wait_for_replicas(stage.node(1), "everywhere", "2/2", DEFAULT_TIMEOUT)?;
-    join(stage, node)?;
-    ensure!(id_of(stage, node)? != id, "an id is never used again");
-    remove_everywhere(stage)
+    forget(fixture, &id)?;
+    swarm::wait_for_replicas(fixture.node(1), "everywhere", "2/2", DEFAULT_TIMEOUT)?;
+    join(fixture, node)?;
+    ensure!(id_of(fixture, node)? != id, "an id is never used again");
+    remove_everywhere(fixture)
 }
 
-fn a_node_that_was_wiped_joins_again_as_a_new_one(fixture: &Fixture) -> Result<()> {
+fn node_rejoins_with_new_id_after_wipe(fixture: &Fixture) -> Result<()> {
     create_everywhere(fixture)?;
     let node = fixture.node(3);
     let id = id_of(fixture, node)?;
@@ -149,17 +146,19 @@ fn is_reached_at(fixture: &Fixture, node: &Node, address: Ipv4Addr) -> Result<()
     let there = tasks.iter().find(|task| task.node == node.number());
     let there = there.context("no task on the node")?;
     for entry in [fixture.node(1).address(), address] {
-        until("an answer of the node's task", DEFAULT_TIMEOUT, || {
+        until("a response from the node's task", DEFAULT_TIMEOUT, || {
             let url = format!("http://{entry}:{PORT}/");
-            let answers = fixture.cluster.client.get(&url, 12)?;
-            let mut seen = answers.iter().filter_map(|answer| answer.server_info().ok());
+            let responses = fixture.cluster.client.get(&url, 12)?;
+            let mut seen = responses
+                .iter()
+                .filter_map(|response| response.server_info().ok());
             Ok(seen.any(|seen| seen.hostname == there.hostname()).then_some(()))
         })?;
     }
     Ok(())
 }
 
-fn a_worker_goes_on_from_another_address(fixture: &Fixture) -> Result<()> {
+fn worker_survives_address_change(fixture: &Fixture) -> Result<()> {
     create_everywhere(fixture)?;
     let node = fixture.node(3);
     swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;

@@ -13,7 +13,7 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("constraints_and_their_texts", constraints_and_their_texts),
+    ("constraints_and_their_errors", constraints_and_their_errors),
     (
         "a_node_is_described_as_swarm_does",
         a_node_is_described_as_swarm_does,
@@ -28,10 +28,10 @@ pub const TESTS: &[Test<Fixture>] = &[
         tasks_leave_a_node_that_no_longer_fits,
     ),
     ("binpack_fills_a_node_up", binpack_fills_a_node_up),
-    ("a_service_is_spread_anew", a_service_is_spread_anew),
+    ("service_is_rebalanced", service_is_rebalanced),
     (
-        "a_task_stays_with_its_data_or_says_so",
-        a_task_stays_with_its_data_or_says_so,
+        "task_stays_with_its_data_or_reports_why",
+        task_stays_with_its_data_or_reports_why,
     ),
 ];
 
@@ -63,7 +63,7 @@ fn nodes_of(fixture: &Fixture, service: &str) -> Result<Vec<usize>> {
     Ok(nodes)
 }
 
-fn constraints_and_their_texts(fixture: &Fixture) -> Result<()> {
+fn constraints_and_their_errors(fixture: &Fixture) -> Result<()> {
     for (bad, text) in [
         (
             "node.labels.zone=a",
@@ -251,7 +251,7 @@ fn binpack_fills_a_node_up(fixture: &Fixture) -> Result<()> {
 }
 
 /// A drained node stands in for a node that has not joined yet.
-fn a_service_is_spread_anew(fixture: &Fixture) -> Result<()> {
+fn service_is_rebalanced(fixture: &Fixture) -> Result<()> {
     let availability =
         |word: &str| fixture.docker(&["node", "update", "--availability", word, fixture.node(3).name()]);
     availability("drain")?;
@@ -272,17 +272,17 @@ fn a_service_is_spread_anew(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["even"])
 }
 
-fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
+fn task_stays_with_its_data_or_reports_why(fixture: &Fixture) -> Result<()> {
     let availability =
-        |word: &str| stage.docker(&["node", "update", "--availability", word, stage.node(2).name()]);
-    let node = on_node(stage, 2);
+        |word: &str| fixture.docker(&["node", "update", "--availability", word, fixture.node(2).name()]);
+    let node = on_node(fixture, 2);
     let mount = |name: &str| format!("type=volume,source={name},target=/data");
     let kept = mount("placement-kept");
     let left = mount("placement-left");
     let options = ["--constraint", &node, "--mount"];
     let free = ["--label", "skep.volume.affinity=false"];
-    stage.create("kept", &[&options[..], &[&kept]].concat(), "1/1")?;
-    stage.create("left", &[&options[..], &[&left], &free].concat(), "1/1")?;
+    fixture.create("kept", &[&options[..], &[&kept]].concat(), "1/1")?;
+    fixture.create("left", &[&options[..], &[&left], &free].concat(), "1/1")?;
     // As for a volume on NFS, only the Engine knows of the options.
     let shared = [
         "volume",
@@ -291,14 +291,14 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
         "--opt=device=tmpfs",
         "placement-shared",
     ];
-    stage.node(2).engine(&shared)?.ok()?;
-    stage.create(
+    fixture.node(2).engine(&shared)?.ok()?;
+    fixture.create(
         "shared",
         &[&options[..], &[&mount("placement-shared")]].concat(),
         "1/1",
     )?;
     for service in ["kept", "left", "shared"] {
-        stage.docker(&[
+        fixture.docker(&[
             "service",
             "update",
             "--detach",
@@ -310,15 +310,15 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
     }
     availability("drain")?;
     wait_for_error(
-        stage,
+        fixture,
         "kept",
         "no suitable node (no data of the task's local volumes on 2 nodes; 1 node not available for new tasks)",
     )?;
-    swarm::wait_for_replicas(stage.node(1), "left", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "left", "1/1", DEFAULT_TIMEOUT)?;
     until(
         "the task with a shared volume runs elsewhere",
         DEFAULT_TIMEOUT,
-        || Ok(matches!(nodes_of(stage, "shared")?[..], [1 | 3]).then_some(())),
+        || Ok(matches!(nodes_of(fixture, "shared")?[..], [1 | 3]).then_some(())),
     )?;
     let running = [
         "service",
@@ -329,14 +329,14 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
         "desired-state=running",
         "left",
     ];
-    let task = stage.docker(&running)?;
-    let message = stage.docker(&["inspect", "--format", "{{.Status.Message}}", task.trim()])?;
-    let wanted = format!("the data of its local volumes is on {}", stage.node(2).name());
+    let task = fixture.docker(&running)?;
+    let message = fixture.docker(&["inspect", "--format", "{{.Status.Message}}", task.trim()])?;
+    let wanted = format!("the data of its local volumes is on {}", fixture.node(2).name());
     ensure!(message.contains(&wanted), "{message}");
     availability("active")?;
-    swarm::wait_for_replicas(stage.node(1), "kept", "1/1", DEFAULT_TIMEOUT)?;
-    ensure!(nodes_of(stage, "kept")? == [2]);
-    stage.remove(&["kept", "left", "shared"])?;
+    swarm::wait_for_replicas(fixture.node(1), "kept", "1/1", DEFAULT_TIMEOUT)?;
+    ensure!(nodes_of(fixture, "kept")? == [2]);
+    fixture.remove(&["kept", "left", "shared"])?;
     for number in 1..=3 {
         let remove = [
             "volume",
@@ -346,7 +346,7 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
             "placement-left",
             "placement-shared",
         ];
-        stage.node(number).engine(&remove)?.ok()?;
+        fixture.node(number).engine(&remove)?.ok()?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Tests images from a password-protected registry (`--with-registry-auth`). The credentials must reach the
-//! nodes that pull the image, and must not appear in any API answer or log.
+//! nodes that pull the image, and must not appear in any API response or log.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +12,7 @@ use skep_tests::{Output, command, http, swarm, until};
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("credentials_reach_who_pulls", credentials_reach_who_pulls)];
+pub const TESTS: &[Test<Fixture>] = &[("credentials_reach_pulling_nodes", credentials_reach_pulling_nodes)];
 
 /// Base64 of `shop:correct-horse`.
 const RIGHT: &str = "c2hvcDpjb3JyZWN0LWhvcnNl";
@@ -27,8 +27,8 @@ fn docker(fixture: &Fixture, registry: &Registry, arguments: &[&str]) -> Result<
     command::run(&mut command, DEFAULT_TIMEOUT)
 }
 
-fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
-    let mut registry = Registry::start(&stage.cluster, RIGHT, &["1", "2"])?;
+fn credentials_reach_pulling_nodes(fixture: &Fixture) -> Result<()> {
+    let mut registry = Registry::start(&fixture.cluster, RIGHT, &["1", "2"])?;
     let host = registry.name();
     let one = format!("{host}/shop:1");
     let two = format!("{host}/shop:2");
@@ -48,8 +48,8 @@ fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
         "--with-registry-auth",
         &one,
     ];
-    docker(stage, &registry, &[&create[..], &global, &run].concat())?.ok()?;
-    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
+    docker(fixture, &registry, &[&create[..], &global, &run].concat())?.ok()?;
+    swarm::wait_for_replicas(fixture.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
     let image = [
         "service",
         "inspect",
@@ -57,7 +57,7 @@ fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
         "{{.Spec.TaskTemplate.ContainerSpec.Image}}",
         "shop",
     ];
-    let pinned = stage.docker(&image)?;
+    let pinned = fixture.docker(&image)?;
     ensure!(pinned.starts_with(&format!("{one}@sha256:")), "{pinned}");
 
     // Without credentials, the user sees the registry's error.
@@ -68,11 +68,11 @@ fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
         "none",
         &other,
     ];
-    stage.docker(&[&create[..], &poor, &run].concat())?;
+    fixture.docker(&[&create[..], &poor, &run].concat())?;
     until("the registry's refusal", DEFAULT_TIMEOUT, || {
-        let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "poor"])?;
-        let told = errors.contains("No such image") && errors.contains("no basic auth credentials");
-        ensure!(told, "{errors}");
+        let errors = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "poor"])?;
+        let reported = errors.contains("No such image") && errors.contains("no basic auth credentials");
+        ensure!(reported, "{errors}");
         Ok(Some(()))
     })?;
 
@@ -86,25 +86,25 @@ fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
         &two,
         "shop",
     ];
-    stage.docker(&update)?;
-    let before = swarm::containers(&stage.cluster, "shop")?;
+    fixture.docker(&update)?;
+    let before = swarm::containers(&fixture.cluster, "shop")?;
     // New credentials alone replace no task.
     docker(
-        stage,
+        fixture,
         &registry,
         &["service", "update", "--quiet", "--with-registry-auth", "shop"],
     )?
     .ok()?;
-    ensure!(swarm::containers(&stage.cluster, "shop")? == before);
+    ensure!(swarm::containers(&fixture.cluster, "shop")? == before);
 
-    ensure_not_leaked(stage)?;
+    ensure_not_leaked(fixture)?;
 
     // Without its registry a task starts from what the node has.
     registry.stop();
-    stage.docker(&["service", "update", "--quiet", "--force", "shop"])?;
-    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
-    ensure!(swarm::containers(&stage.cluster, "shop")? != before);
-    stage.remove(&["shop", "poor"])?;
+    fixture.docker(&["service", "update", "--quiet", "--force", "shop"])?;
+    swarm::wait_for_replicas(fixture.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
+    ensure!(swarm::containers(&fixture.cluster, "shop")? != before);
+    fixture.remove(&["shop", "poor"])?;
     Ok(())
 }
 
@@ -126,12 +126,12 @@ fn ensure_not_leaked(fixture: &Fixture) -> Result<()> {
         let found = secret(&String::from_utf8_lossy(&response.body));
         ensure!(
             response.status == 200 && found.is_none(),
-            "{path} tells {found:?}"
+            "{path} leaks {found:?}"
         );
     }
     for node in &fixture.cluster.nodes {
         let found = secret(&fs::read_to_string(node.log("agent"))?);
-        ensure!(found.is_none(), "the log of {} tells {found:?}", node.name());
+        ensure!(found.is_none(), "the log of {} leaks {found:?}", node.name());
     }
     Ok(())
 }

@@ -19,8 +19,11 @@ pub const TESTS: &[Test<Fixture>] = &[
         settings_of_the_swarm_are_updated,
     ),
     ("join_tokens_rotate", join_tokens_rotate),
-    ("join_tokens_can_end", join_tokens_can_end),
-    ("a_new_root_reaches_every_node", a_new_root_reaches_every_node),
+    ("join_tokens_expire", join_tokens_expire),
+    (
+        "root_ca_rotation_reaches_every_node",
+        root_ca_rotation_reaches_every_node,
+    ),
 ];
 
 fn roles(fixture: &Fixture, from: usize) -> Result<Vec<[String; 3]>> {
@@ -28,7 +31,7 @@ fn roles(fixture: &Fixture, from: usize) -> Result<Vec<[String; 3]>> {
 }
 
 /// Waits until the first node shows this manager status for the third, such as `Reachable` or empty.
-fn third_is(fixture: &Fixture, wanted: &str) -> Result<()> {
+fn wait_for_third_status(fixture: &Fixture, wanted: &str) -> Result<()> {
     let name = fixture.node(3).name();
     until(&format!("{name} as {wanted:?}"), DEFAULT_TIMEOUT, || {
         let rows = roles(fixture, 1)?;
@@ -45,7 +48,7 @@ fn a_manager_is_demoted_and_promoted_while_its_task_runs(fixture: &Fixture) -> R
     let name = fixture.node(3).name();
     let constraint = format!("node.hostname=={name}");
     let before = fixture.create("stays", &["--constraint", &constraint], "1/1")?;
-    // Asks the Engine itself, because the container must not even have restarted.
+    // Queries the Engine directly, because the container must not even have restarted.
     let started = || {
         let format = "{{.Id}} {{.State.StartedAt}}";
         fixture
@@ -55,7 +58,7 @@ fn a_manager_is_demoted_and_promoted_while_its_task_runs(fixture: &Fixture) -> R
     };
     let first = started()?;
     fixture.docker(&["node", "demote", name])?;
-    third_is(fixture, "")?;
+    wait_for_third_status(fixture, "")?;
     until("the third node's API as a worker's", DEFAULT_TIMEOUT, || {
         let error = fixture.node(3).docker(&["node", "ls"])?.refused()?;
         ensure!(
@@ -68,7 +71,7 @@ fn a_manager_is_demoted_and_promoted_while_its_task_runs(fixture: &Fixture) -> R
     let error = fixture.refused(&["node", "rm", name])?;
     ensure!(error.contains("is not down and can't be removed"), "{error}");
     fixture.docker(&["node", "promote", name])?;
-    third_is(fixture, "Reachable")?;
+    wait_for_third_status(fixture, "Reachable")?;
     until("the third node's API as a manager's", DEFAULT_TIMEOUT, || {
         ensure!(roles(fixture, 3)?.len() == 3);
         Ok(Some(()))
@@ -132,11 +135,11 @@ fn settings_of_the_swarm_are_updated(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn join_tokens_rotate(stage: &Fixture) -> Result<()> {
-    let token = |role: &str| stage.docker(&["swarm", "join-token", "--quiet", role]);
+fn join_tokens_rotate(fixture: &Fixture) -> Result<()> {
+    let token = |role: &str| fixture.docker(&["swarm", "join-token", "--quiet", role]);
     let worker = token("worker")?;
     let manager = token("manager")?;
-    let rotated = stage.docker(&["swarm", "join-token", "--rotate", "--quiet", "worker"])?;
+    let rotated = fixture.docker(&["swarm", "join-token", "--rotate", "--quiet", "worker"])?;
     ensure!(rotated != worker && rotated == token("worker")?);
     ensure!(token("manager")? == manager);
     let common = |token: &str| token.rsplit_once('-').map(|(front, _)| front.to_string());
@@ -144,15 +147,15 @@ fn join_tokens_rotate(stage: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn join_tokens_can_end(stage: &Fixture) -> Result<()> {
-    let skep = |arguments: &[&str]| stage.node(2).skep(&[&["swarm", "token"], arguments].concat());
-    let made = skep(&["worker", "--uses", "3", "--expires", "24h"])?;
-    let permanent = stage.docker(&["swarm", "join-token", "worker"])?;
+fn join_tokens_expire(fixture: &Fixture) -> Result<()> {
+    let skep = |arguments: &[&str]| fixture.node(2).skep(&[&["swarm", "token"], arguments].concat());
+    let created = skep(&["worker", "--uses", "3", "--expires", "24h"])?;
+    let permanent = fixture.docker(&["swarm", "join-token", "worker"])?;
     let words = |text: &str| text.split_whitespace().map(str::to_string).collect::<Vec<_>>();
-    let made = words(&made);
+    let created = words(&created);
     let permanent = words(&permanent);
-    // The same command, but for the token and the manager that was asked.
-    ensure!(made.len() == permanent.len(), "{made:?}, {permanent:?}");
+    // The same command, but for the token and the manager that got the request.
+    ensure!(created.len() == permanent.len(), "{created:?}, {permanent:?}");
     let listed = skep(&["ls"])?;
     let row = words(listed.lines().nth(1).unwrap_or_default());
     ensure!(row.len() > 3 && row[1..3] == ["worker", "3"], "{listed}");
@@ -162,18 +165,18 @@ fn join_tokens_can_end(stage: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn a_new_root_reaches_every_node(stage: &Fixture) -> Result<()> {
-    let root = || stage.docker(&["swarm", "ca"]);
+fn root_ca_rotation_reaches_every_node(fixture: &Fixture) -> Result<()> {
+    let root = || fixture.docker(&["swarm", "ca"]);
     let old = root()?;
     // Returns when every node shows the new root (the CLI's two bars are full).
-    stage.docker(&["swarm", "ca", "--rotate", "--quiet"])?;
+    fixture.docker(&["swarm", "ca", "--rotate", "--quiet"])?;
     let new = root()?;
     ensure!(new != old && new.starts_with("-----BEGIN CERTIFICATE-----"));
-    let tls = stage.docker(&["node", "ls", "--format", "{{.TLSStatus}}"])?;
+    let tls = fixture.docker(&["node", "ls", "--format", "{{.TLSStatus}}"])?;
     ensure!(tls.lines().all(|status| status == "Ready"), "{tls}");
     for number in 1..=3 {
-        ensure!(roles(stage, number)?.len() == 3);
+        ensure!(roles(fixture, number)?.len() == 3);
     }
-    stage.create("after", &["--replicas", "3"], "3/3")?;
-    stage.remove(&["after"])
+    fixture.create("after", &["--replicas", "3"], "3/3")?;
+    fixture.remove(&["after"])
 }

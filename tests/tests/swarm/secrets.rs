@@ -69,18 +69,18 @@ fn wait_until_nothing_is_kept(fixture: &Fixture) -> Result<()> {
 }
 
 /// No file that outlives a power cut has the text, on any node.
-fn is_on_no_disk(stage: &Fixture, text: &str) -> Result<()> {
-    for node in &stage.cluster.nodes {
+fn is_on_no_disk(fixture: &Fixture, text: &str) -> Result<()> {
+    for node in &fixture.cluster.nodes {
         let found = node.exec(&["grep", "-rlaF", text, "/var/lib/skep", "/var/lib/docker"])?;
         ensure!(found.stdout.is_empty(), "{}: {found}", node.name());
     }
     Ok(())
 }
 
-fn secrets_and_configs_are_files_in_memory(stage: &Fixture) -> Result<()> {
-    create(stage, "secret", &["--label", "a=b"], "db.password", PASSWORD)?;
-    create(stage, "config", &[], "app.conf", "listen 80")?;
-    let listed = stage.docker(&["secret", "ls", "--filter", "label=a=b", "--format", "{{.Name}}"])?;
+fn secrets_and_configs_are_files_in_memory(fixture: &Fixture) -> Result<()> {
+    create(fixture, "secret", &["--label", "a=b"], "db.password", PASSWORD)?;
+    create(fixture, "config", &[], "app.conf", "listen 80")?;
+    let listed = fixture.docker(&["secret", "ls", "--filter", "label=a=b", "--format", "{{.Name}}"])?;
     ensure!(listed == "db.password", "{listed}");
     let options = [
         "--constraint",
@@ -94,9 +94,9 @@ fn secrets_and_configs_are_files_in_memory(stage: &Fixture) -> Result<()> {
         "--config",
         "app.conf",
     ];
-    let tasks = stage.create("reader", &options, "1/1")?;
+    let tasks = fixture.create("reader", &options, "1/1")?;
     let seen = inside(
-        stage,
+        fixture,
         &tasks[0],
         &[
             "stat",
@@ -111,56 +111,60 @@ fn secrets_and_configs_are_files_in_memory(stage: &Fixture) -> Result<()> {
         "{seen}"
     );
     let seen = inside(
-        stage,
+        fixture,
         &tasks[0],
         &["cat", "/run/secrets/password", "/etc/app/main.conf", "/app.conf"],
     )?;
     ensure!(seen == format!("{PASSWORD}listen 80listen 80"), "{seen}");
-    let written = inside(stage, &tasks[0], &["sh", "-c", "echo x > /run/secrets/password"]);
+    let written = inside(
+        fixture,
+        &tasks[0],
+        &["sh", "-c", "echo x > /run/secrets/password"],
+    );
     ensure!(written.is_err(), "a secret can be written");
-    is_on_no_disk(stage, PASSWORD)?;
-    ensure!(kept(stage.node(2))?.lines().count() == 4);
+    is_on_no_disk(fixture, PASSWORD)?;
+    ensure!(kept(fixture.node(2))?.lines().count() == 4);
     for node in [1, 3] {
-        let kept = stage
+        let kept = fixture
             .node(node)
             .exec(&["find", "/run/skep/tasks", "-type", "f"])?
             .stdout;
         ensure!(kept.is_empty(), "node{node} has what it does not need: {kept}");
     }
     for (kind, name) in [("secret", "db.password"), ("config", "app.conf")] {
-        let error = stage.refused(&[kind, "rm", name])?;
+        let error = fixture.refused(&[kind, "rm", name])?;
         let text = format!("{kind} '{name}' is in use by the following service: reader");
         ensure!(error.contains(&text), "{error}");
     }
-    an_agent_comes_back(stage, &tasks[0])?;
-    stage.remove(&["reader"])?;
-    wait_until_nothing_is_kept(stage)?;
-    stage.docker(&["secret", "rm", "db.password"])?;
-    stage.docker(&["config", "rm", "app.conf"])?;
+    files_survive_agent_restart(fixture, &tasks[0])?;
+    fixture.remove(&["reader"])?;
+    wait_until_nothing_is_kept(fixture)?;
+    fixture.docker(&["secret", "rm", "db.password"])?;
+    fixture.docker(&["config", "rm", "app.conf"])?;
     Ok(())
 }
 
 /// The files that a container reads must not depend on the agent or its memory.
-fn an_agent_comes_back(stage: &Fixture, task: &TaskContainer) -> Result<()> {
-    let node = stage.node(task.node);
+fn files_survive_agent_restart(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+    let node = fixture.node(task.node);
     let read = ["exec", &task.id, "cat", "/run/secrets/password"];
     node.stop_agent(Signal::SIGKILL)?;
     ensure!(node.engine(&read)?.ok()? == PASSWORD);
     node.start_agent()?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
     ensure!(node.docker_ok(&read)? == PASSWORD);
-    let tasks = swarm::containers(&stage.cluster, "reader")?;
+    let tasks = swarm::containers(&fixture.cluster, "reader")?;
     ensure!(tasks == [task.clone()], "{tasks:?}");
     ensure!(kept(node)?.lines().count() == 4);
-    is_on_no_disk(stage, PASSWORD)
+    is_on_no_disk(fixture, PASSWORD)
 }
 
-fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
+fn templates_are_expanded_for_each_task(fixture: &Fixture) -> Result<()> {
     let golang = ["--template-driver", "golang"];
-    create(stage, "secret", &[], "key", PASSWORD)?;
+    create(fixture, "secret", &[], "key", PASSWORD)?;
     let text = "{{.Service.Name}}.{{.Task.Slot}} {{env \"MODE\"}} {{if eq .Node.Hostname \"node2\"}}{{secret \"key\"}}{{end}}";
-    create(stage, "config", &golang, "full.conf", text)?;
-    create(stage, "config", &golang, "bad.conf", "{{secret \"none\"}}")?;
+    create(fixture, "config", &golang, "full.conf", text)?;
+    create(fixture, "config", &golang, "bad.conf", "{{secret \"none\"}}")?;
     let options = [
         "--env",
         "MODE=fast",
@@ -177,20 +181,20 @@ fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
         "--config",
         "source=full.conf,target=/conf",
     ];
-    let tasks = stage.create("reader", &options, "1/1")?;
-    let seen = inside(stage, &tasks[0], &["cat", "/conf"])?;
+    let tasks = fixture.create("reader", &options, "1/1")?;
+    let seen = inside(fixture, &tasks[0], &["cat", "/conf"])?;
     ensure!(seen == format!("reader.1 fast {PASSWORD}"), "{seen}");
     let seen = inside(
-        stage,
+        fixture,
         &tasks[0],
         &["sh", "-c", "hostname; echo $WHERE; ls -d /reader"],
     )?;
     ensure!(seen == "reader-1\nnode2\n/reader", "{seen}");
-    let volumes = stage
+    let volumes = fixture
         .node(2)
         .docker_ok(&["volume", "ls", "--quiet", "--filter", "name=reader-1"])?;
     ensure!(volumes == "reader-1", "{volumes}");
-    is_on_no_disk(stage, PASSWORD)?;
+    is_on_no_disk(fixture, PASSWORD)?;
     let arguments = [
         "service",
         "create",
@@ -201,9 +205,9 @@ fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
         "--restart-condition",
         "none",
     ];
-    stage.docker(&[&arguments[..], &["--config", "bad.conf", "skep-test"]].concat())?;
+    fixture.docker(&[&arguments[..], &["--config", "bad.conf", "skep-test"]].concat())?;
     until("a rejected task", DEFAULT_TIMEOUT, || {
-        let tasks = stage.docker(&[
+        let tasks = fixture.docker(&[
             "service",
             "ps",
             "--no-trunc",
@@ -215,11 +219,11 @@ fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
         ensure!(tasks.starts_with("Rejected") && tasks.contains(text), "{tasks}");
         Ok(Some(()))
     })?;
-    stage.remove(&["reader", "bad"])?;
-    wait_until_nothing_is_kept(stage)?;
-    stage.node(2).docker_ok(&["volume", "rm", "reader-1"])?;
-    stage.docker(&["secret", "rm", "key"])?;
-    stage.docker(&["config", "rm", "full.conf", "bad.conf"])?;
+    fixture.remove(&["reader", "bad"])?;
+    wait_until_nothing_is_kept(fixture)?;
+    fixture.node(2).docker_ok(&["volume", "rm", "reader-1"])?;
+    fixture.docker(&["secret", "rm", "key"])?;
+    fixture.docker(&["config", "rm", "full.conf", "bad.conf"])?;
     Ok(())
 }
 

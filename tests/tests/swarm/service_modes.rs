@@ -17,12 +17,9 @@ pub const TESTS: &[Test<Fixture>] = &[
         "a_global_service_is_updated_on_every_node",
         a_global_service_is_updated_on_every_node,
     ),
-    ("jobs_run_to_their_end", jobs_run_to_their_end),
-    (
-        "jobs_try_again_as_often_as_they_may",
-        jobs_try_again_as_often_as_they_may,
-    ),
-    ("tasks_end_in_swarms_words", tasks_end_in_swarms_words),
+    ("jobs_run_to_completion", jobs_run_to_completion),
+    ("jobs_retry_up_to_max_attempts", jobs_retry_up_to_max_attempts),
+    ("task_exit_messages_match_swarm", task_exit_messages_match_swarm),
 ];
 
 /// A service by name, its options, its program, and how its task ends: desired state, state, error.
@@ -81,14 +78,14 @@ fn wait_for_nodes(fixture: &Fixture, service: &str, wanted: &[usize]) -> Result<
     Ok(())
 }
 
-fn a_global_service_is_on_every_node(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "every"])?;
+fn a_global_service_is_on_every_node(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "every"])?;
     let options = ["--mode", "global", "--network", "every", "--publish", "8093:80"];
     let options = [&options[..], &["--restart-delay", "0s"]].concat();
-    let containers = stage.create("all", &options, "3/3")?;
-    wait_for_nodes(stage, "all", &[1, 2, 3])?;
+    let containers = fixture.create("all", &options, "3/3")?;
+    wait_for_nodes(fixture, "all", &[1, 2, 3])?;
     for container in &containers {
-        let node = stage.node(container.node);
+        let node = fixture.node(container.node);
         let id = node.docker_ok(&["info", "--format", "{{.Swarm.NodeID}}"])?;
         ensure!(
             container.short_name() == format!("all.{id}"),
@@ -96,7 +93,7 @@ fn a_global_service_is_on_every_node(stage: &Fixture) -> Result<()> {
         );
     }
     let inside = containers.first().context("no container")?;
-    let node = stage.node(inside.node);
+    let node = fixture.node(inside.node);
     let vip = swarm::virtual_ip(node, "all", "every")?;
     let all = swarm::resolve(node, &inside.id, "all")?;
     ensure!(all.iter().eq([&vip]), "{all:?} is not {vip}");
@@ -104,35 +101,35 @@ fn a_global_service_is_on_every_node(stage: &Fixture) -> Result<()> {
     ensure!(each.len() == 3, "{each:?}");
     for url in [
         "http://all/".to_string(),
-        format!("http://{}:8093/", stage.node(2).address()),
+        format!("http://{}:8093/", fixture.node(2).address()),
     ] {
-        let answered = swarm::responding_hosts(node, &inside.id, &url, 60)?;
-        ensure!(answered.len() == 3, "{url}: {answered:?}");
+        let responders = swarm::responding_hosts(node, &inside.id, &url, 60)?;
+        ensure!(responders.len() == 3, "{url}: {responders:?}");
     }
     // A paused node keeps its task, and gets no other.
-    availability(stage, 3, "pause")?;
+    availability(fixture, 3, "pause")?;
     let on_third = containers
         .iter()
         .find(|c| c.node == 3)
         .context("none on the third")?;
-    stage.node(3).docker_ok(&["kill", &on_third.id])?;
-    wait(stage, "all", "2/2")?;
-    availability(stage, 3, "active")?;
-    wait(stage, "all", "3/3")?;
+    fixture.node(3).docker_ok(&["kill", &on_third.id])?;
+    wait(fixture, "all", "2/2")?;
+    availability(fixture, 3, "active")?;
+    wait(fixture, "all", "3/3")?;
     // A drained node loses its task, which is not replaced.
-    availability(stage, 2, "drain")?;
-    wait(stage, "all", "2/2")?;
-    wait_for_nodes(stage, "all", &[1, 3])?;
-    availability(stage, 2, "active")?;
-    wait(stage, "all", "3/3")?;
-    stage.remove(&["all"])?;
-    stage.docker(&["network", "rm", "every"])?;
+    availability(fixture, 2, "drain")?;
+    wait(fixture, "all", "2/2")?;
+    wait_for_nodes(fixture, "all", &[1, 3])?;
+    availability(fixture, 2, "active")?;
+    wait(fixture, "all", "3/3")?;
+    fixture.remove(&["all"])?;
+    fixture.docker(&["network", "rm", "every"])?;
     Ok(())
 }
 
-fn a_global_service_is_updated_on_every_node(stage: &Fixture) -> Result<()> {
-    let before = stage.create("all", &["--mode", "global"], "3/3")?;
-    stage.docker(&[
+fn a_global_service_is_updated_on_every_node(fixture: &Fixture) -> Result<()> {
+    let before = fixture.create("all", &["--mode", "global"], "3/3")?;
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -143,13 +140,13 @@ fn a_global_service_is_updated_on_every_node(stage: &Fixture) -> Result<()> {
         "A=1",
         "all",
     ])?;
-    wait(stage, "all", "3/3")?;
-    let after = swarm::containers(&stage.cluster, "all")?;
+    wait(fixture, "all", "3/3")?;
+    let after = swarm::containers(&fixture.cluster, "all")?;
     ensure!(after.iter().all(|c| !before.contains(c)), "{before:?} {after:?}");
-    super::updates::wait_for_status(stage, "all", "completed")?;
+    super::updates::wait_for_status(fixture, "all", "completed")?;
     // Nodes that meet a new constraint keep their task; others lose it.
-    let only = format!("node.hostname=={}", stage.node(2).name());
-    stage.docker(&[
+    let only = format!("node.hostname=={}", fixture.node(2).name());
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -158,11 +155,11 @@ fn a_global_service_is_updated_on_every_node(stage: &Fixture) -> Result<()> {
         &only,
         "all",
     ])?;
-    wait(stage, "all", "1/1")?;
-    wait_for_nodes(stage, "all", &[2])?;
-    let left = swarm::containers(&stage.cluster, "all")?;
+    wait(fixture, "all", "1/1")?;
+    wait_for_nodes(fixture, "all", &[2])?;
+    let left = swarm::containers(&fixture.cluster, "all")?;
     ensure!(left.iter().all(|c| after.contains(c)), "{left:?}");
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -171,11 +168,11 @@ fn a_global_service_is_updated_on_every_node(stage: &Fixture) -> Result<()> {
         &only,
         "all",
     ])?;
-    wait(stage, "all", "3/3")?;
-    stage.remove(&["all"])
+    wait(fixture, "all", "3/3")?;
+    fixture.remove(&["all"])
 }
 
-fn jobs_run_to_their_end(fixture: &Fixture) -> Result<()> {
+fn jobs_run_to_completion(fixture: &Fixture) -> Result<()> {
     let create = ["service", "create", "--quiet", "--detach=false", "--name"];
     let job = [
         "work",
@@ -232,7 +229,7 @@ fn jobs_run_to_their_end(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["work", "each", "long"])
 }
 
-fn jobs_try_again_as_often_as_they_may(fixture: &Fixture) -> Result<()> {
+fn jobs_retry_up_to_max_attempts(fixture: &Fixture) -> Result<()> {
     let create = [
         "service",
         "create",
@@ -261,18 +258,22 @@ fn jobs_try_again_as_often_as_they_may(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["tries", "once"])
 }
 
-fn tasks_end_in_swarms_words(stage: &Fixture) -> Result<()> {
-    let containers = stage.create("web", &["--restart-delay", "0s"], "1/1")?;
+fn task_exit_messages_match_swarm(fixture: &Fixture) -> Result<()> {
+    let containers = fixture.create("web", &["--restart-delay", "0s"], "1/1")?;
     let web = containers.first().context("no container")?;
-    let node = stage.node(web.node);
+    let node = fixture.node(web.node);
     // A container that is paused still runs.
     node.docker_ok(&["pause", &web.id])?;
-    wait_for_task(stage, "web", ["Running", "Running", ""])?;
+    wait_for_task(fixture, "web", ["Running", "Running", ""])?;
     node.docker_ok(&["unpause", &web.id])?;
-    ensure!(tasks(stage, "web")?.len() == 1, "pausing made a task");
+    ensure!(tasks(fixture, "web")?.len() == 1, "pausing made a task");
     node.docker_ok(&["kill", &web.id])?;
-    wait_for_task(stage, "web", ["Shutdown", "Failed", "task: non-zero exit (137)"])?;
-    wait(stage, "web", "1/1")?;
+    wait_for_task(
+        fixture,
+        "web",
+        ["Shutdown", "Failed", "task: non-zero exit (137)"],
+    )?;
+    wait(fixture, "web", "1/1")?;
     let create = [
         "service",
         "create",
@@ -300,19 +301,19 @@ fn tasks_end_in_swarms_words(stage: &Fixture) -> Result<()> {
         ),
     ];
     for (name, options, command, _) in runs {
-        stage.docker(&[&create[..], &[name], &attempts, options, &["busybox"], command].concat())?;
+        fixture.docker(&[&create[..], &[name], &attempts, options, &["busybox"], command].concat())?;
     }
     for (name, _, _, wanted) in runs {
-        wait_for_task(stage, name, wanted)?;
+        wait_for_task(fixture, name, wanted)?;
     }
     // A successful task is not restarted. A failed one is retried once.
     let twice = |name: &str| {
         until("a second attempt", DEFAULT_TIMEOUT, || {
-            Ok((tasks(stage, name)?.len() == 2).then_some(()))
+            Ok((tasks(fixture, name)?.len() == 2).then_some(()))
         })
     };
     twice("eats")?;
     twice("ends")?;
-    ensure!(tasks(stage, "done")?.len() == 1, "it was run again");
-    stage.remove(&["web", "done", "eats", "ends"])
+    ensure!(tasks(fixture, "done")?.len() == 1, "it was run again");
+    fixture.remove(&["web", "done", "eats", "ends"])
 }

@@ -14,21 +14,12 @@ use super::fixture::Fixture;
 pub const TESTS: &[Test<Fixture>] = &[
     ("devices_reach_a_task", devices_reach_a_task),
     (
-        "a_container_is_as_its_options_say",
-        a_container_is_as_its_options_say,
+        "container_matches_service_options",
+        container_matches_service_options,
     ),
-    (
-        "what_only_the_api_can_say_is_there_too",
-        what_only_the_api_can_say_is_there_too,
-    ),
-    (
-        "what_no_node_can_do_is_refused_at_once",
-        what_no_node_can_do_is_refused_at_once,
-    ),
-    (
-        "mounts_that_cannot_be_are_the_tasks_to_tell",
-        mounts_that_cannot_be_are_the_tasks_to_tell,
-    ),
+    ("api_only_options_are_applied", api_only_options_are_applied),
+    ("unsupported_options_are_refused", unsupported_options_are_refused),
+    ("invalid_mounts_fail_the_task", invalid_mounts_fail_the_task),
 ];
 
 fn inside(fixture: &Fixture, task: &TaskContainer, script: &str) -> Result<String> {
@@ -37,7 +28,7 @@ fn inside(fixture: &Fixture, task: &TaskContainer, script: &str) -> Result<Strin
         .docker_ok(&["exec", &task.id, "sh", "-c", script])
 }
 
-fn a_container_is_as_its_options_say(fixture: &Fixture) -> Result<()> {
+fn container_matches_service_options(fixture: &Fixture) -> Result<()> {
     let options = "--cap-drop ALL --cap-add CAP_NET_RAW --ulimit nofile=100:200 --sysctl net.ipv4.ip_unprivileged_port_start=7 \
         --init --read-only --user 5:6 --group 7 --workdir /etc --tty --stop-signal SIGKILL --stop-grace-period 3s \
         --dns 9.9.9.9 --dns-option timeout:3 --dns-search example.org --host db:10.9.8.7 \
@@ -103,9 +94,9 @@ fn set_log_driver(fixture: &Fixture, driver: Value) -> Result<()> {
     Ok(())
 }
 
-fn what_only_the_api_can_say_is_there_too(stage: &Fixture) -> Result<()> {
+fn api_only_options_are_applied(fixture: &Fixture) -> Result<()> {
     let driver = json!({"LogDriver": {"Name": "json-file", "Options": {"max-file": "2", "max-size": "9k"}}});
-    set_log_driver(stage, driver)?;
+    set_log_driver(fixture, driver)?;
     let spec = json!({
         "Name": "strict",
         "TaskTemplate": {
@@ -118,40 +109,40 @@ fn what_only_the_api_can_say_is_there_too(stage: &Fixture) -> Result<()> {
             "Resources": {"Limits": {"MemoryBytes": 33_554_432}, "SwapBytes": 1_048_576},
         },
     });
-    let answer = http::request(stage.node(1), "POST", "/services/create", Some(&spec))?;
-    ensure!(answer.status == 201, "{answer:?}");
-    swarm::wait_for_replicas(stage.node(1), "strict", "1/1", DEFAULT_TIMEOUT)?;
-    let tasks = swarm::containers(&stage.cluster, "strict")?;
+    let response = http::request(fixture.node(1), "POST", "/services/create", Some(&spec))?;
+    ensure!(response.status == 201, "{response:?}");
+    swarm::wait_for_replicas(fixture.node(1), "strict", "1/1", DEFAULT_TIMEOUT)?;
+    let tasks = swarm::containers(&fixture.cluster, "strict")?;
     let task = tasks.first().context("no task")?;
     let seen = inside(
-        stage,
+        fixture,
         task,
         "cat /proc/1/oom_score_adj; grep 'NoNewPrivs\\|Seccomp:' /proc/1/status",
     )?;
     ensure!(seen == "321\nNoNewPrivs:\t1\nSeccomp:\t0", "{seen:?}");
     let format = "{{.HostConfig.MemorySwap}} {{.HostConfig.LogConfig}} {{.HostConfig.SecurityOpt}}";
-    let seen = stage
+    let seen = fixture
         .node(task.node)
         .docker_ok(&["inspect", "--format", format, &task.id])?;
     println!("{seen}");
     ensure!(seen.contains("{json-file map[max-file:2 max-size:9k]}"), "{seen}");
     ensure!(seen.contains("apparmor=unconfined"), "{seen}");
-    set_log_driver(stage, json!({}))?;
-    stage.remove(&["strict"])
+    set_log_driver(fixture, json!({}))?;
+    fixture.remove(&["strict"])
 }
 
-fn what_no_node_can_do_is_refused_at_once(stage: &Fixture) -> Result<()> {
+fn unsupported_options_are_refused(fixture: &Fixture) -> Result<()> {
     let create = |container: Value| {
         let spec = json!({"Name": "bad", "TaskTemplate": {"ContainerSpec": container}});
-        let answer = http::request(stage.node(2), "POST", "/services/create", Some(&spec))?;
-        Ok::<_, anyhow::Error>((answer.status, answer.message()?))
+        let response = http::request(fixture.node(2), "POST", "/services/create", Some(&spec))?;
+        Ok::<_, anyhow::Error>((response.status, response.message()?))
     };
     let (status, text) =
         create(json!({"Image": "busybox", "Mounts": [{"Type": "cluster", "Target": "/a"}]}))?;
     ensure!(status == 501 && text.contains("CSI"), "{text}");
     let (status, text) = create(json!({"Image": "busybox", "Isolation": "hyperv"}))?;
     ensure!(status == 501 && text.contains("Windows"), "{text}");
-    let error = stage.refused(&[
+    let error = fixture.refused(&[
         "service",
         "create",
         "--name",
@@ -161,12 +152,12 @@ fn what_no_node_can_do_is_refused_at_once(stage: &Fixture) -> Result<()> {
         "busybox",
     ])?;
     ensure!(error.contains("can't evaluate field Nothing"), "{error}");
-    ensure!(stage.docker(&["service", "ls", "--quiet"])?.is_empty());
+    ensure!(fixture.docker(&["service", "ls", "--quiet"])?.is_empty());
     Ok(())
 }
 
 /// A stack is deployed service by service, so a rejection would block the remaining services.
-fn mounts_that_cannot_be_are_the_tasks_to_tell(fixture: &Fixture) -> Result<()> {
+fn invalid_mounts_fail_the_task(fixture: &Fixture) -> Result<()> {
     let mounts = [
         (
             "missing",

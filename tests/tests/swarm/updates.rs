@@ -11,8 +11,8 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
-        "an_update_that_fails_pauses_or_turns_back",
-        an_update_that_fails_pauses_or_turns_back,
+        "failed_update_pauses_or_rolls_back",
+        failed_update_pauses_or_rolls_back,
     ),
     ("a_rollback_and_a_forced_update", a_rollback_and_a_forced_update),
     (
@@ -53,14 +53,14 @@ pub fn wait_for_status(fixture: &Fixture, service: &str, wanted: &str) -> Result
     Ok(message)
 }
 
-fn an_update_that_fails_pauses_or_turns_back(stage: &Fixture) -> Result<()> {
+fn failed_update_pauses_or_rolls_back(fixture: &Fixture) -> Result<()> {
     // A failure counts only during this time, and a busy node reports it late.
     const UNTIL_FAILURE: &str = "--update-monitor=60s";
     let options = ["--restart-delay", "1s", "--rollback-monitor", "1s"];
-    create(stage, "web", &options, &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    create(fixture, "web", &options, &[])?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     // One replica is enough to fail. The CLI waits for the end, and says what it was.
-    let text = stage.refused(&[
+    let text = fixture.refused(&[
         "service",
         "update",
         "--quiet",
@@ -71,13 +71,13 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Fixture) -> Result<()> {
     ])?;
     let paused = "update paused due to failure or early termination of task";
     ensure!(text.contains(paused), "{text}");
-    let (state, message) = status(stage, "web")?;
+    let (state, message) = status(fixture, "web")?;
     ensure!(
         state == "paused" && message.contains(paused),
         "{state}: {message}"
     );
     // The next update resumes the service, whatever is wrong with it now.
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -88,9 +88,9 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Fixture) -> Result<()> {
         "skep-testbox serve",
         "web",
     ])?;
-    wait_for_status(stage, "web", "completed")?;
+    wait_for_status(fixture, "web", "completed")?;
     // The CLI also follows the rollback, and treats its completion as success.
-    let text = stage.docker(&[
+    let text = fixture.docker(&[
         "service",
         "update",
         UNTIL_FAILURE,
@@ -104,16 +104,16 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Fixture) -> Result<()> {
         text.contains("update rolled back due to failure or early termination of task"),
         "{text}"
     );
-    wait_for_status(stage, "web", "rollback_completed")?;
-    swarm::wait_for_replicas(stage.node(1), "web", "2/2", DEFAULT_TIMEOUT)?;
-    let shown = stage.docker(&["service", "inspect", "--format", "{{.PreviousSpec}}", "web"])?;
+    wait_for_status(fixture, "web", "rollback_completed")?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "2/2", DEFAULT_TIMEOUT)?;
+    let shown = fixture.docker(&["service", "inspect", "--format", "{{.PreviousSpec}}", "web"])?;
     ensure!(shown == "<nil>", "{shown}");
-    let text = stage.refused(&["service", "rollback", "web"])?;
+    let text = fixture.refused(&["service", "rollback", "web"])?;
     ensure!(text.contains("does not have a previous spec"), "{text}");
-    stage.remove(&["web"])
+    fixture.remove(&["web"])
 }
 
-fn a_rollback_and_a_forced_update(stage: &Fixture) -> Result<()> {
+fn a_rollback_and_a_forced_update(fixture: &Fixture) -> Result<()> {
     let options = [
         "--replicas",
         "3",
@@ -130,26 +130,26 @@ fn a_rollback_and_a_forced_update(stage: &Fixture) -> Result<()> {
         "--env",
         "TASK=one",
     ];
-    create(stage, "web", &[&options[..], &more].concat(), &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "3/3", DEFAULT_TIMEOUT)?;
+    create(fixture, "web", &[&options[..], &more].concat(), &[])?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "3/3", DEFAULT_TIMEOUT)?;
     let environment = "{{.Spec.TaskTemplate.ContainerSpec.Env}}";
-    stage.docker(&["service", "update", "--env-add", "TASK=two", "web"])?;
-    let shown = stage.docker(&["service", "inspect", "--format", environment, "web"])?;
+    fixture.docker(&["service", "update", "--env-add", "TASK=two", "web"])?;
+    let shown = fixture.docker(&["service", "inspect", "--format", environment, "web"])?;
     ensure!(shown == "[TASK=two]", "{shown}");
-    stage.docker(&["service", "rollback", "web"])?;
-    let message = wait_for_status(stage, "web", "rollback_completed")?;
+    fixture.docker(&["service", "rollback", "web"])?;
+    let message = wait_for_status(fixture, "web", "rollback_completed")?;
     ensure!(message == "rollback completed", "{message}");
-    let shown = stage.docker(&["service", "inspect", "--format", environment, "web"])?;
+    let shown = fixture.docker(&["service", "inspect", "--format", environment, "web"])?;
     ensure!(shown == "[TASK=one]", "{shown}");
-    let old = swarm::containers(&stage.cluster, "web")?;
-    stage.docker(&["service", "update", "--force", "web"])?;
-    let new = swarm::containers(&stage.cluster, "web")?;
+    let old = swarm::containers(&fixture.cluster, "web")?;
+    fixture.docker(&["service", "update", "--force", "web"])?;
+    let new = swarm::containers(&fixture.cluster, "web")?;
     ensure!(
         new.len() == 3 && new.iter().all(|task| !old.contains(task)),
         "{old:?} {new:?}"
     );
     // A change that no container can see replaces no task.
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--label-add",
@@ -158,12 +158,12 @@ fn a_rollback_and_a_forced_update(stage: &Fixture) -> Result<()> {
         "1s",
         "web",
     ])?;
-    ensure!(swarm::containers(&stage.cluster, "web")? == new);
-    ensure!(status(stage, "web")?.0.is_empty());
-    stage.remove(&["web"])
+    ensure!(swarm::containers(&fixture.cluster, "web")? == new);
+    ensure!(status(fixture, "web")?.0.is_empty());
+    fixture.remove(&["web"])
 }
 
-fn an_update_that_finds_no_node_is_stopped(stage: &Fixture) -> Result<()> {
+fn an_update_that_finds_no_node_is_stopped(fixture: &Fixture) -> Result<()> {
     let options = [
         "--label",
         "skep.update.deadline=2s",
@@ -172,9 +172,9 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Fixture) -> Result<()> {
         "--update-monitor=1s",
         "--rollback-monitor=1s",
     ];
-    create(stage, "web", &options, &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
-    let old = swarm::containers(&stage.cluster, "web")?;
+    create(fixture, "web", &options, &[])?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    let old = swarm::containers(&fixture.cluster, "web")?;
     let arguments = [
         "service",
         "update",
@@ -183,26 +183,26 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Fixture) -> Result<()> {
         "node.labels.none==there",
         "web",
     ];
-    let text = stage.refused(&arguments)?;
+    let text = fixture.refused(&arguments)?;
     ensure!(text.contains("no suitable node"), "{text}");
-    ensure!(status(stage, "web")?.0 == "paused");
+    ensure!(status(fixture, "web")?.0 == "paused");
     ensure!(
-        swarm::containers(&stage.cluster, "web")? == old,
+        swarm::containers(&fixture.cluster, "web")? == old,
         "the old task stays"
     );
-    stage.docker(&["service", "rollback", "--quiet", "web"])?;
+    fixture.docker(&["service", "rollback", "--quiet", "web"])?;
     ensure!(
-        swarm::containers(&stage.cluster, "web")? == old,
+        swarm::containers(&fixture.cluster, "web")? == old,
         "and is right again"
     );
-    let text = stage.refused(&["service", "update", "--label-add", "skep.drain=soon", "web"])?;
+    let text = fixture.refused(&["service", "update", "--label-add", "skep.drain=soon", "web"])?;
     ensure!(text.contains("expected a duration"), "{text}");
-    stage.remove(&["web"])
+    fixture.remove(&["web"])
 }
 
-fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "-d", "overlay", "healthy"])?;
-    create(stage, "asker", &["--network", "healthy"], &[])?;
+fn only_healthy_tasks_run_and_are_found(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "-d", "overlay", "healthy"])?;
+    create(fixture, "asker", &["--network", "healthy"], &[])?;
     let check = [
         "--health-cmd",
         "test -e /tmp/well",
@@ -219,12 +219,12 @@ fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
         "--restart-delay",
         "0s",
     ];
-    create(stage, "web", &[&check[..], &rest].concat(), &[])?;
-    swarm::wait_for_replicas(stage.node(1), "asker", "1/1", DEFAULT_TIMEOUT)?;
-    let asker = swarm::containers(&stage.cluster, "asker")?.remove(0);
-    let found = || swarm::resolve(stage.node(asker.node), &asker.name, "tasks.web");
+    create(fixture, "web", &[&check[..], &rest].concat(), &[])?;
+    swarm::wait_for_replicas(fixture.node(1), "asker", "1/1", DEFAULT_TIMEOUT)?;
+    let client = swarm::containers(&fixture.cluster, "asker")?.remove(0);
+    let found = || swarm::resolve(fixture.node(client.node), &client.name, "tasks.web");
     let (first, _) = until("a container of web", DEFAULT_TIMEOUT, || {
-        Ok(swarm::containers(&stage.cluster, "web")?.pop())
+        Ok(swarm::containers(&fixture.cluster, "web")?.pop())
     })?;
     let states = [
         "service",
@@ -236,13 +236,13 @@ fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
     ];
     until("its health check's first result", DEFAULT_TIMEOUT, || {
         let format = "{{len .State.Health.Log}}";
-        let checks = stage
+        let checks = fixture
             .node(first.node)
             .docker_ok(&["inspect", "--format", format, &first.id])?;
         Ok((checks != "0").then_some(()))
     })?;
     until("the report of its start", DEFAULT_TIMEOUT, || {
-        let shown = stage.docker(&states)?;
+        let shown = fixture.docker(&states)?;
         ensure!(shown.starts_with("Starting"), "{shown}");
         Ok(Some(()))
     })?;
@@ -250,19 +250,19 @@ fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
         found().map_or(true, |addresses| addresses.is_empty()),
         "found before it is healthy"
     );
-    stage
+    fixture
         .node(first.node)
         .docker_ok(&["exec", &first.id, "touch", "/tmp/well"])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     until("its address", DEFAULT_TIMEOUT, || {
         Ok((found()?.len() == 1).then_some(()))
     })?;
     // An unhealthy task fails and is replaced. The replacement does not become healthy by itself.
-    stage
+    fixture
         .node(first.node)
         .docker_ok(&["exec", &first.id, "rm", "/tmp/well"])?;
     until("its failure", DEFAULT_TIMEOUT, || {
-        let shown = stage.docker(&states)?;
+        let shown = fixture.docker(&states)?;
         let failed = shown.lines().find(|line| line.starts_with("Failed"));
         Ok(failed
             .filter(|line| line.contains("unhealthy container"))
@@ -274,10 +274,10 @@ fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
             .then_some(()))
     })?;
     // Without a check it runs at once.
-    stage.docker(&["service", "update", "--detach", "--no-healthcheck", "web"])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
-    stage.remove(&["web", "asker"])?;
-    stage.docker(&["network", "rm", "healthy"])?;
+    fixture.docker(&["service", "update", "--detach", "--no-healthcheck", "web"])?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    fixture.remove(&["web", "asker"])?;
+    fixture.docker(&["network", "rm", "healthy"])?;
     Ok(())
 }
 

@@ -20,8 +20,8 @@ pub const TESTS: &[Test<Fixture>] = &[
         an_update_with_a_health_check_fails_no_request,
     ),
     (
-        "a_new_task_is_asked_when_it_listens",
-        a_new_task_is_asked_when_it_listens,
+        "new_task_gets_traffic_once_it_listens",
+        new_task_gets_traffic_once_it_listens,
     ),
     (
         "a_secret_is_rotated_and_no_request_fails",
@@ -74,9 +74,9 @@ fn request_port(fixture: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
 }
 
 /// Sends requests through the VIP, from inside the network.
-fn request_vip(stage: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
-    let inside = swarm::containers(&stage.cluster, "asker")?;
-    let asker = inside.first().context("the asker does not run")?;
+fn request_vip(fixture: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
+    let inside = swarm::containers(&fixture.cluster, "asker")?;
+    let client = inside.first().context("the client does not run")?;
     let count = REQUESTS.to_string();
     let interval = INTERVAL.as_millis().to_string();
     let timeout = REQUEST_TIMEOUT.as_millis().to_string();
@@ -90,7 +90,7 @@ fn request_vip(stage: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
     ];
     let arguments = [&["get", "http://web/sleep/50"], &rate[..]].concat();
     send_requests(done, || {
-        stage.node(asker.node).start_inside(&asker.name, &arguments)
+        fixture.node(client.node).start_inside(&client.name, &arguments)
     })
 }
 
@@ -99,8 +99,8 @@ fn update_under_load(fixture: &Fixture, replicas: usize, change: &[&str]) -> Res
     let old = swarm::containers(&fixture.cluster, "web")?;
     ensure!(old.len() == replicas, "{old:?}");
     let done = AtomicBool::new(false);
-    let asked = std::thread::scope(|scope| {
-        let askers = [
+    let results = std::thread::scope(|scope| {
+        let clients = [
             ("port", scope.spawn(|| request_port(fixture, &done))),
             ("VIP", scope.spawn(|| request_vip(fixture, &done))),
         ];
@@ -108,15 +108,15 @@ fn update_under_load(fixture: &Fixture, replicas: usize, change: &[&str]) -> Res
             .docker(&[&["service", "update", "--env-add", "TASK=new"], change, &["web"]].concat())
             .and_then(|_| wait_for_status(fixture, "web", "completed"));
         done.store(true, Ordering::SeqCst);
-        let asked = askers.map(|(who, asker)| (who, asker.join().unwrap_or_else(|_| bail!("panicked"))));
-        updated.map(|_| asked)
+        let results = clients.map(|(who, client)| (who, client.join().unwrap_or_else(|_| bail!("panicked"))));
+        updated.map(|_| results)
     })?;
     let new = swarm::containers(&fixture.cluster, "web")?;
     ensure!(
         new.len() == replicas && new.iter().all(|task| !old.contains(task)),
         "{old:?} {new:?}"
     );
-    for (who, replies) in asked {
+    for (who, replies) in results {
         let replies = replies.context(who)?;
         let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
         println!("    {who}: {} requests, {} failed", replies.len(), failed.len());
@@ -131,14 +131,14 @@ fn update_under_load(fixture: &Fixture, replicas: usize, change: &[&str]) -> Res
 
 /// Creates `web` with `options` and a client inside the network, and updates `web` with `change`.
 fn with_client(
-    stage: &Fixture,
+    fixture: &Fixture,
     network: &str,
     options: &[&str],
     replicas: usize,
     change: &[&str],
 ) -> Result<()> {
-    stage.docker(&["network", "create", "-d", "overlay", network])?;
-    create(stage, "asker", &["--network", network], &[])?;
+    fixture.docker(&["network", "create", "-d", "overlay", network])?;
+    create(fixture, "asker", &["--network", network], &[])?;
     let publish = format!("{PORT}:80");
     let number = replicas.to_string();
     let common = [
@@ -151,16 +151,16 @@ fn with_client(
         "--update-monitor",
         "1s",
     ];
-    create(stage, "web", &[&common, options].concat(), SLOW_SERVER)?;
+    create(fixture, "web", &[&common, options].concat(), SLOW_SERVER)?;
     let wanted = format!("{replicas}/{replicas}");
-    swarm::wait_for_replicas(stage.node(1), "asker", "1/1", DEFAULT_TIMEOUT)?;
-    swarm::wait_for_replicas(stage.node(1), "web", &wanted, DEFAULT_TIMEOUT)?;
-    update_under_load(stage, replicas, change)
+    swarm::wait_for_replicas(fixture.node(1), "asker", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "web", &wanted, DEFAULT_TIMEOUT)?;
+    update_under_load(fixture, replicas, change)
 }
 
-fn remove(stage: &Fixture, network: &str) -> Result<()> {
-    stage.remove(&["web", "asker"])?;
-    stage.docker(&["network", "rm", network])?;
+fn remove(fixture: &Fixture, network: &str) -> Result<()> {
+    fixture.remove(&["web", "asker"])?;
+    fixture.docker(&["network", "rm", network])?;
     Ok(())
 }
 
@@ -172,18 +172,18 @@ fn an_update_with_a_health_check_fails_no_request(fixture: &Fixture) -> Result<(
 }
 
 /// Without a health check. The same holds for a task that replaces a failed one.
-fn a_new_task_is_asked_when_it_listens(fixture: &Fixture) -> Result<()> {
+fn new_task_gets_traffic_once_it_listens(fixture: &Fixture) -> Result<()> {
     let publish = format!("{PORT}:80");
     create(fixture, "web", &["--publish", &publish], SLOW_SERVER)?;
     swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     let done = AtomicBool::new(false);
     let replies = std::thread::scope(|scope| {
-        let asker = scope.spawn(|| request_port(fixture, &done));
+        let client = scope.spawn(|| request_port(fixture, &done));
         let scaled = fixture
             .docker(&["service", "scale", "--detach", "web=4"])
             .and_then(|_| swarm::wait_for_replicas(fixture.node(1), "web", "4/4", DEFAULT_TIMEOUT));
         done.store(true, Ordering::SeqCst);
-        let replies = asker.join().unwrap_or_else(|_| bail!("panicked"));
+        let replies = client.join().unwrap_or_else(|_| bail!("panicked"));
         scaled.and(replies)
     })?;
     let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
@@ -192,9 +192,9 @@ fn a_new_task_is_asked_when_it_listens(fixture: &Fixture) -> Result<()> {
 }
 
 /// With one replica and no health check, one task always responds. The old task has the old secret.
-fn a_secret_is_rotated_and_no_request_fails(stage: &Fixture) -> Result<()> {
-    secrets::create(stage, "secret", &[], "key.1", "one")?;
-    secrets::create(stage, "secret", &[], "key.2", "two")?;
+fn a_secret_is_rotated_and_no_request_fails(fixture: &Fixture) -> Result<()> {
+    secrets::create(fixture, "secret", &[], "key.1", "one")?;
+    secrets::create(fixture, "secret", &[], "key.2", "two")?;
     let options = [
         "--update-order",
         "start-first",
@@ -202,14 +202,14 @@ fn a_secret_is_rotated_and_no_request_fails(stage: &Fixture) -> Result<()> {
         "source=key.1,target=key",
     ];
     let rotation = ["--secret-rm", "key.1", "--secret-add", "source=key.2,target=key"];
-    with_client(stage, "beside", &options, 1, &rotation)?;
-    let task = swarm::containers(&stage.cluster, "web")?.remove(0);
-    let seen = secrets::inside(stage, &task, &["cat", "/run/secrets/key"])?;
+    with_client(fixture, "beside", &options, 1, &rotation)?;
+    let task = swarm::containers(&fixture.cluster, "web")?.remove(0);
+    let seen = secrets::inside(fixture, &task, &["cat", "/run/secrets/key"])?;
     ensure!(seen == "two", "{seen}");
     // The old one is free as soon as the update is over.
-    stage.docker(&["secret", "rm", "key.1"])?;
-    remove(stage, "beside")?;
-    stage.docker(&["secret", "rm", "key.2"])?;
+    fixture.docker(&["secret", "rm", "key.1"])?;
+    remove(fixture, "beside")?;
+    fixture.docker(&["secret", "rm", "key.2"])?;
     Ok(())
 }
 
@@ -243,7 +243,7 @@ fn a_drain_fails_no_request(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["web"])
 }
 
-fn a_stop_waits_for_the_connections(stage: &Fixture) -> Result<()> {
+fn a_stop_waits_for_the_connections(fixture: &Fixture) -> Result<()> {
     let publish = format!("{PORT}:80");
     let options = [
         "--publish",
@@ -253,28 +253,30 @@ fn a_stop_waits_for_the_connections(stage: &Fixture) -> Result<()> {
         "--update-order",
         "start-first",
     ];
-    create(stage, "web", &options, &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
-    let old = swarm::containers(&stage.cluster, "web")?;
+    create(fixture, "web", &options, &[])?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    let old = swarm::containers(&fixture.cluster, "web")?;
     // The client connects through a node that does not run the task, and so has no state for the connection.
-    let entry = stage
+    let entry = fixture
         .cluster
         .nodes
         .iter()
         .find(|node| node.number() != old[0].node);
     let target = format!("{}:{PORT}", entry.context("one node")?.address());
-    let session =
-        stage
-            .cluster
-            .client
-            .start_sessions(&target, SessionKind::Echo, 1, DEFAULT_TIMEOUT, INTERVAL * 10)?;
-    stage.docker(&["service", "update", "--detach", "--env-add", "TASK=new", "web"])?;
+    let session = fixture.cluster.client.start_sessions(
+        &target,
+        SessionKind::Echo,
+        1,
+        DEFAULT_TIMEOUT,
+        INTERVAL * 10,
+    )?;
+    fixture.docker(&["service", "update", "--detach", "--env-add", "TASK=new", "web"])?;
     until("the new task", DEFAULT_TIMEOUT, || {
-        let now = swarm::containers(&stage.cluster, "web")?;
+        let now = swarm::containers(&fixture.cluster, "web")?;
         Ok(now.iter().any(|task| !old.contains(task)).then_some(()))
     })?;
-    wait_for_status(stage, "web", "completed")?;
-    let beside = swarm::containers(&stage.cluster, "web")?;
+    wait_for_status(fixture, "web", "completed")?;
+    let beside = swarm::containers(&fixture.cluster, "web")?;
     ensure!(
         beside.contains(&old[0]),
         "the old task did not wait for its client"
@@ -282,8 +284,8 @@ fn a_stop_waits_for_the_connections(stage: &Fixture) -> Result<()> {
     let sessions = session.stop()?;
     ensure!(sessions.iter().all(|session| session.ok), "{sessions:?}");
     until("the end of the old task", DEFAULT_TIMEOUT, || {
-        let left = swarm::containers(&stage.cluster, "web")?;
+        let left = swarm::containers(&fixture.cluster, "web")?;
         Ok((!left.contains(&old[0])).then_some(()))
     })?;
-    stage.remove(&["web"])
+    fixture.remove(&["web"])
 }

@@ -1,5 +1,5 @@
 //! Tests `skep volume move` without faults: its refusals, Ctrl-C and cancelling, a move of a volume and a
-//! folder under a writer, and the way back with `--from` through a firewall.
+//! directory under a writer, and the way back with `--from` through a firewall.
 
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
@@ -16,8 +16,8 @@ use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("data_moves_with_its_task", data_moves_with_its_task)];
 
-const FOLDER: &str = "/srv/moved/files";
-/// Appends the next number to a file in the volume and in the folder, and ends only between two numbers.
+const BIND_DIR: &str = "/srv/moved/files";
+/// Appends the next number to a file in the volume and in the directory, and ends only between two numbers.
 const WRITER: &str = "trap 'end=1' TERM; touch /data/log; n=$(wc -l </data/log); \
     until [ $end ]; do n=$((n+1)); echo $n >>/data/log; echo $n >>/files/log; sleep 0.05; done";
 const FIREWALL: &str = "nft add table inet moves; nft add chain inet moves in '{ type filter hook input priority 0; }'; \
@@ -27,7 +27,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
 }
 
-fn folder_of(node: &Node, volume: &str) -> Result<String> {
+fn volume_dir(node: &Node, volume: &str) -> Result<String> {
     node.docker_ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", volume])
 }
 
@@ -67,33 +67,33 @@ fn data_moves_with_its_task(fixture: &Fixture) -> Result<()> {
         }
     }
     moved.and(removed)?;
-    for volume in ["moves-data", "moves-data-idle", FOLDER] {
+    for volume in ["moves-data", "moves-data-idle", BIND_DIR] {
         fixture.node(1).skep(&["volume", "forget", volume])?;
     }
     Ok(())
 }
 
-fn set_up(stage: &Fixture) -> Result<()> {
+fn set_up(fixture: &Fixture) -> Result<()> {
     sh(
-        stage.node(2),
-        &format!("mkdir -p {FOLDER}; chown 7:8 {FOLDER}; chmod 750 {FOLDER}"),
+        fixture.node(2),
+        &format!("mkdir -p {BIND_DIR}; chown 7:8 {BIND_DIR}; chmod 750 {BIND_DIR}"),
     )?;
     let create = format!(
         "service create --quiet --detach --no-resolve-image --name db --constraint node.hostname==node2 \
-         --label skep.volume.folders={FOLDER} --mount type=bind,source={FOLDER},target=/files \
+         --label skep.volume.folders={BIND_DIR} --mount type=bind,source={BIND_DIR},target=/files \
          --mount type=volume,source=moves-data,target=/data,volume-label=stack=shop busybox sh -c"
     );
-    stage.docker(&[&words(&create)[..], &[WRITER]].concat())?;
-    swarm::wait_for_replicas(stage.node(1), "db", "1/1", DEFAULT_TIMEOUT)?;
+    fixture.docker(&[&words(&create)[..], &[WRITER]].concat())?;
+    swarm::wait_for_replicas(fixture.node(1), "db", "1/1", DEFAULT_TIMEOUT)?;
     sh(
-        stage.node(3),
-        &format!("mkdir -p {FOLDER}; echo other >{FOLDER}/other"),
+        fixture.node(3),
+        &format!("mkdir -p {BIND_DIR}; echo other >{BIND_DIR}/other"),
     )?;
     Ok(())
 }
 
-fn refusals(stage: &Fixture) -> Result<()> {
-    let refused = |command: &str| stage.node(1).skep_output(&words(command))?.refused();
+fn refusals(fixture: &Fixture) -> Result<()> {
+    let refused = |command: &str| fixture.node(1).skep_output(&words(command))?.refused();
     let error = refused("volume move moves-data --to node3 --yes")?;
     has_all(&error, &["node.hostname==node2", "skep.volume.unpin=true"])?;
     has_all(
@@ -105,11 +105,11 @@ fn refusals(stage: &Fixture) -> Result<()> {
         &["no node has a volume nothing"],
     )?;
     has_all(&refused("volume cancel moves-data")?, &["no such move"])?;
-    let source = stage.node(2);
+    let source = fixture.node(2);
     sh(source, "chmod 775 /srv/moved")?;
     let error = refused("volume move moves-data --to node3 --yes");
     sh(source, "chmod 755 /srv/moved")?;
-    has_all(&error?, &["/srv/moved, which others than root may change"])?;
+    has_all(&error?, &["/srv/moved, which non-root users can modify"])?;
     source.docker_ok(&words(
         "run --detach --name above --volume /srv:/srv busybox sleep 600",
     ))?;
@@ -117,38 +117,42 @@ fn refusals(stage: &Fixture) -> Result<()> {
     source.docker_ok(&words("rm --force above"))?;
     has_all(&error?, &["the container above may change"])?;
     let elsewhere = "--constraint-rm node.hostname==node2 --constraint-add node.hostname==node1";
-    stage.create(
+    fixture.create(
         "left",
         &words("--constraint node.hostname==node2 --mount source=moves-data-left,target=/data"),
         "1/1",
     )?;
-    let warned = stage
+    let warned = fixture
         .node(1)
         .docker(&words(&format!("service update --detach {elsewhere} left")))?;
-    stage.remove(&["left"])?;
+    fixture.remove(&["left"])?;
     has_all(&warned.stderr, &["is on node2, which the constraints rule out"])?;
     let system = "service create --name system --label skep.volume.folders=/etc/ssh \
         --mount type=bind,source=/etc/ssh,target=/x --no-resolve-image busybox";
     has_all(
-        &stage.refused(&words(system))?,
+        &fixture.refused(&words(system))?,
         &["/etc/ssh belongs to the system"],
     )?;
-    stage.docker(&words(
+    fixture.docker(&words(
         "service update --detach --label-add skep.volume.unpin=true db",
     ))?;
     has_all(
         &refused("volume move moves-data --to node3")?,
         &["nothing was changed"],
     )?;
-    let plain = stage
+    let plain = fixture
         .node(2)
         .docker_ok(&words("run --detach --volume moves-data:/data busybox sleep 999"))?;
-    let listed = stage.node(1).skep(&["volume", "ls"]);
+    let listed = fixture.node(1).skep(&["volume", "ls"]);
     let error = refused("volume move moves-data --to node3 --yes");
-    stage.node(2).docker_ok(&["rm", "--force", &plain])?;
+    fixture.node(2).docker_ok(&["rm", "--force", &plain])?;
     has_all(
         &listed?,
-        &[FOLDER, "KiB", "cannot move: moves-data is used by the container"],
+        &[
+            BIND_DIR,
+            "KiB",
+            "cannot move: moves-data is used by the container",
+        ],
     )?;
     has_all(&error?, &["which is not a task"])
 }
@@ -179,7 +183,7 @@ fn outlives_its_command_until_cancelled(fixture: &Fixture) -> Result<()> {
     killpg(Pid::from_raw(i32::try_from(command.id())?), Signal::SIGINT)?;
     let output = command.wait_with_output()?.stderr;
     waits?;
-    has_all(&String::from_utf8_lossy(&output), &["the move goes on"])?;
+    has_all(&String::from_utf8_lossy(&output), &["the move continues"])?;
     has_all(
         &manager.skep(&words("volume cancel moves-data"))?,
         &["stays on node2"],
@@ -194,7 +198,7 @@ fn outlives_its_command_until_cancelled(fixture: &Fixture) -> Result<()> {
     })?;
     let left = sh(fixture.node(3), "ls -A /srv/moved")?;
     ensure!(
-        left == "files" && folder_of(fixture.node(3), "moves-data").is_err(),
+        left == "files" && volume_dir(fixture.node(3), "moves-data").is_err(),
         "{left}"
     );
     ensure!(
@@ -205,14 +209,14 @@ fn outlives_its_command_until_cancelled(fixture: &Fixture) -> Result<()> {
 }
 
 /// The task runs on the node, and both files count from 1 without a gap, past what the retained data has.
-fn goes_on(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
+fn check_continues(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
     let tasks = swarm::containers(&fixture.cluster, "db")?;
     ensure!(tasks.len() == 1 && tasks[0].node == to, "{tasks:?}");
     let moves: Vec<Value> =
         serde_json::from_str(&fixture.node(1).skep(&words("volume moves --output json"))?)?;
     let last = moves
         .into_iter()
-        .rfind(|row| row["volumes"][0] == FOLDER)
+        .rfind(|row| row["volumes"][0] == BIND_DIR)
         .unwrap_or_default();
     let kept = last["kept"].as_array().into_iter().flatten();
     let kept = kept.filter(|kept| kept["node"] == fixture.node(from).name());
@@ -220,11 +224,11 @@ fn goes_on(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
     ensure!(kept.len() == 2 && last["is_finished"] == true, "{last}");
     let from = fixture.node(from);
     let to = fixture.node(to);
-    let places = [
-        (kept[0].to_string(), FOLDER.to_string()),
-        (folder_of(from, kept[1])?, folder_of(to, "moves-data")?),
+    let paths = [
+        (kept[0].to_string(), BIND_DIR.to_string()),
+        (volume_dir(from, kept[1])?, volume_dir(to, "moves-data")?),
     ];
-    for (old, new) in places {
+    for (old, new) in paths {
         let old = sh(from, &format!("cat {old}/log"))?;
         let new = sh(to, &format!("cat {new}/log"))?;
         ensure!(
@@ -240,19 +244,19 @@ fn goes_on(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
     }
     let left = sh(
         from,
-        &format!("test ! -e {FOLDER}; ls -A {}", folder_of(from, "moves-data")?),
+        &format!("test ! -e {BIND_DIR}; ls -A {}", volume_dir(from, "moves-data")?),
     )?;
     ensure!(left.is_empty(), "the source still has {left}");
     Ok(last)
 }
 
-fn move_there(stage: &Fixture) -> Result<()> {
-    let said = stage
+fn move_there(fixture: &Fixture) -> Result<()> {
+    let output = fixture
         .node(1)
         .skep(&words("volume move moves-data --to node3 --yes"))?;
-    println!("{said}");
+    println!("{output}");
     has_all(
-        &said,
+        &output,
         &[
             "node2 -> node3",
             "Stops db",
@@ -260,18 +264,18 @@ fn move_there(stage: &Fixture) -> Result<()> {
             "moved to node3",
         ],
     )?;
-    let last = goes_on(stage, 2, 3)?;
+    let last = check_continues(fixture, 2, 3)?;
     ensure!(last["is_relayed"] == false, "{last}");
     let seen = sh(
-        stage.node(3),
-        &format!("stat -c %u:%g:%a {FOLDER}; ls {FOLDER}; cat {FOLDER}.replaced-*/other"),
+        fixture.node(3),
+        &format!("stat -c %u:%g:%a {BIND_DIR}; ls {BIND_DIR}; cat {BIND_DIR}.replaced-*/other"),
     )?;
     ensure!(seen == "7:8:750\nlog\nother", "{seen}");
-    let label = stage
+    let label = fixture
         .node(3)
         .docker_ok(&words("volume inspect --format {{.Labels.stack}} moves-data"))?;
     ensure!(label == "shop", "{label}");
-    let listed = stage.node(2).skep(&["volume", "ls"])?;
+    let listed = fixture.node(2).skep(&["volume", "ls"])?;
     has_all(&listed, &["moves-data has moved to node3", "retained"])
 }
 
@@ -289,15 +293,15 @@ fn back_through_a_firewall(fixture: &Fixture) -> Result<()> {
     from.docker_ok(&words("volume create moves-data-idle"))?;
     sh(
         from,
-        &format!("echo idle >{}/file", folder_of(from, "moves-data-idle")?),
+        &format!("echo idle >{}/file", volume_dir(from, "moves-data-idle")?),
     )?;
     sh(to, FIREWALL)?;
     let output = from.skep(&words("volume move --from node3 --to node2 --yes"))?;
     println!("{output}");
     has_all(&output, &["stay free", "takes a few seconds", "No service stops"])?;
-    let last = goes_on(fixture, 3, 2)?;
+    let last = check_continues(fixture, 3, 2)?;
     ensure!(last["is_relayed"] == true, "{last}");
-    let idle = sh(to, &format!("cat {}/file", folder_of(to, "moves-data-idle")?))?;
+    let idle = sh(to, &format!("cat {}/file", volume_dir(to, "moves-data-idle")?))?;
     ensure!(idle == "idle", "{idle}");
     has_all(
         &to.skep(&words("volume move --from node3"))?,

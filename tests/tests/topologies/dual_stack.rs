@@ -163,7 +163,7 @@ impl DualStack {
         let target = format!("[{SHARED}]:8080");
         self.serves(&target, CLIENT)?;
         let sessions = self.open_sessions(&target)?;
-        self.wait_for_holder(3)?;
+        self.wait_for_active_node(3)?;
 
         // The kernel of a node without a lease must be silent, even if it still has the address.
         let bridged = self.0.node(3);
@@ -172,7 +172,7 @@ impl DualStack {
             &*bridged.space()?,
             &format!("ip address replace {SHARED}/128 dev vmbr0 nodad preferred_lft 0"),
         )?;
-        self.wait_for_holder(2)?;
+        self.wait_for_active_node(2)?;
         sh(
             &*bridged.space()?,
             &format!("ip address delete {SHARED}/128 dev vmbr0"),
@@ -182,7 +182,7 @@ impl DualStack {
             self.skep(&format!("floating-ip move {SHARED} --to node3"))
                 .map(drop)
         })?;
-        self.wait_for_holder(3)?;
+        self.wait_for_active_node(3)?;
 
         bridged.kill()?;
         self.serves(&target, CLIENT)?;
@@ -192,8 +192,8 @@ impl DualStack {
 
     /// Waits until the node holds the shared address, and is the only one that answers neighbour
     /// solicitations for it.
-    fn wait_for_holder(&self, number: usize) -> Result<()> {
-        eventually(&format!("node{number} as the only holder"), || {
+    fn wait_for_active_node(&self, number: usize) -> Result<()> {
+        eventually(&format!("node{number} as the only active node"), || {
             let rows: Vec<Value> = serde_json::from_str(&self.skep("floating-ip ls -o json")?)?;
             let name = self.0.node(number).name();
             ensure!(

@@ -27,16 +27,16 @@ const LABELS: &[&str] = &[
     "traefik.http.services.bank.loadbalancer.server.port=80",
 ];
 
-fn a_certificate_is_ordered(stage: &Fixture) -> Result<()> {
-    let server = begin(stage, 2)?;
+fn a_certificate_is_ordered(fixture: &Fixture) -> Result<()> {
+    let server = start_acme(fixture, 2)?;
     let (_, took) = until("a certificate on all nodes", DEFAULT_TIMEOUT, || {
-        has_certificate(stage, &[1, 2, 3])
+        has_certificate(fixture, &[1, 2, 3])
     })
     .with_context(|| server.log())?;
     println!("    ordered, and on all nodes after {took:.1?}");
     // The order has ended, and is no longer listed.
     until("the end of the order", DEFAULT_TIMEOUT, || {
-        let listed = stage
+        let listed = fixture
             .node(2)
             .skep(&["gateway", "certificate", "ls", "--output", "json"])?;
         let listed: Value = serde_json::from_str(&listed)?;
@@ -46,45 +46,49 @@ fn a_certificate_is_ordered(stage: &Fixture) -> Result<()> {
         ensure!(states == ["valid"], "{listed}");
         Ok(Some(()))
     })?;
-    end(stage)
+    end(fixture)
 }
 
 /// The next leader goes on with the order, and places no other.
-fn an_order_outlives_its_leader(stage: &Fixture) -> Result<()> {
-    let leader = leader(stage)?;
+fn an_order_outlives_its_leader(fixture: &Fixture) -> Result<()> {
+    let leader = leader(fixture)?;
     let others: Vec<usize> = (1..=3).filter(|node| *node != leader).collect();
-    let server = begin(stage, others[0])?;
-    let asked = stage.node(others[1]);
-    until("the answer for the ACME server", DEFAULT_TIMEOUT, || {
-        let configs = asked.docker_ok(&["config", "ls", "--format", "{{.Name}}"])?;
-        Ok(configs.contains("gateway-answer-bank").then_some(()))
-    })
+    let server = start_acme(fixture, others[0])?;
+    let observer = fixture.node(others[1]);
+    until(
+        "the challenge response for the ACME server",
+        DEFAULT_TIMEOUT,
+        || {
+            let configs = observer.docker_ok(&["config", "ls", "--format", "{{.Name}}"])?;
+            Ok(configs.contains("gateway-answer-bank").then_some(()))
+        },
+    )
     .with_context(|| server.log())?;
-    stage.node(leader).kill()?;
+    fixture.node(leader).kill()?;
     let (_, took) = until("a certificate on both nodes", DEFAULT_TIMEOUT, || {
-        has_certificate(stage, &others)
+        has_certificate(fixture, &others)
     })
     .with_context(|| server.log())?;
     println!("    on both other nodes {took:.1?} after the death of the leader");
     let orders = server.log().matches("POST /order-plz").count();
     ensure!(orders == 1, "{orders} orders: {}", server.log());
-    stage.node(leader).revive()?;
+    fixture.node(leader).revive()?;
     until("a certificate on all nodes", DEFAULT_TIMEOUT, || {
-        has_certificate(stage, &[1, 2, 3])
+        has_certificate(fixture, &[1, 2, 3])
     })?;
-    end(stage)?;
-    stage.wait_until_settled()
+    end(fixture)?;
+    fixture.wait_until_settled()
 }
 
 fn a_wildcard_is_ordered_through_dns(fixture: &Fixture) -> Result<()> {
     let client = &fixture.cluster.client;
-    let place = AcmeEndpoints {
+    let endpoints = AcmeEndpoints {
         address: client.address(),
         names_lead_to: client.address(),
         http: 80,
         https: 443,
     };
-    let server = AcmeServer::start_with_bind(place, |program| client.space().command(program))?;
+    let server = AcmeServer::start_with_bind(endpoints, |program| client.space().command(program))?;
     create_config(fixture, "company-ca", server.roots())?;
     let more = [
         "traefik.http.routers.bank.tls.domains[0].main=example.com",
@@ -167,15 +171,15 @@ fn a_wildcard_is_ordered_through_dns(fixture: &Fixture) -> Result<()> {
 }
 
 /// Makes the swarm order a certificate from a server that validates the challenge through one node.
-fn begin(fixture: &Fixture, names_lead_to: usize) -> Result<AcmeServer> {
+fn start_acme(fixture: &Fixture, names_lead_to: usize) -> Result<AcmeServer> {
     let client = &fixture.cluster.client;
-    let place = AcmeEndpoints {
+    let endpoints = AcmeEndpoints {
         address: client.address(),
         names_lead_to: fixture.node(names_lead_to).address(),
         http: 80,
         https: 443,
     };
-    let server = AcmeServer::start(place, |program| client.space().command(program))?;
+    let server = AcmeServer::start(endpoints, |program| client.space().command(program))?;
     create_config(fixture, "company-ca", server.roots())?;
     fixture.create("bank", 1, LABELS, &[])?;
     let issuer = issuer(fixture, 1)?;
@@ -187,27 +191,27 @@ fn begin(fixture: &Fixture, names_lead_to: usize) -> Result<AcmeServer> {
 }
 
 /// Leaves nothing for the next test, and no certificate.
-fn end(stage: &Fixture) -> Result<()> {
-    stage.remove(&["bank"])?;
-    stage
+fn end(fixture: &Fixture) -> Result<()> {
+    fixture.remove(&["bank"])?;
+    fixture
         .node(1)
         .skep(&["gateway", "on", "--acme", "off", "--set", "acme-ca="])?;
     // The next server does not know the account of this one.
     for label in ["skep.gateway.certificate", "skep.gateway.account"] {
         let filter = format!("label={label}");
-        let left = stage.docker(&["secret", "ls", "--quiet", "--filter", &filter])?;
+        let left = fixture.docker(&["secret", "ls", "--quiet", "--filter", &filter])?;
         for secret in left.split_whitespace() {
-            stage.docker(&["secret", "rm", secret])?;
+            fixture.docker(&["secret", "rm", secret])?;
         }
     }
-    stage.docker(&["config", "rm", "company-ca"]).map(drop)
+    fixture.docker(&["config", "rm", "company-ca"]).map(drop)
 }
 
-fn leader(stage: &Fixture) -> Result<usize> {
-    let nodes = stage.docker(&["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"])?;
+fn leader(fixture: &Fixture) -> Result<usize> {
+    let nodes = fixture.docker(&["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"])?;
     let name = nodes.lines().find_map(|line| line.strip_suffix(" Leader"));
     let name = name.with_context(|| format!("no leader: {nodes}"))?;
-    let node = stage.cluster.nodes.iter().find(|node| node.name() == name);
+    let node = fixture.cluster.nodes.iter().find(|node| node.name() == name);
     Ok(node.with_context(|| format!("no node {name}"))?.number())
 }
 

@@ -28,11 +28,11 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
     )?;
 
     let reader = Browser::open(fixture.node(3), &fixture.node(1).skep(&["ui"])?)?;
-    let stranger = Browser {
+    let anonymous = Browser {
         node: fixture.node(3),
         session: "Authorization: Bearer none".to_string(),
     };
-    ensure!(stranger.get("/api/services")?.0 == 401, "anybody can read");
+    ensure!(anonymous.get("/api/services")?.0 == 401, "anybody can read");
     for path in [
         "/api/swarm",
         "/api/swarm/unlockkey",
@@ -66,17 +66,17 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["seen"])
 }
 
-fn scaled(stage: &Fixture, service: &Value, seen: &std::path::Path) -> Result<()> {
+fn scaled(fixture: &Fixture, service: &Value, seen: &std::path::Path) -> Result<()> {
     let has =
         |text: &str| -> Result<Option<()>> { Ok(fs::read_to_string(seen)?.contains(text).then_some(())) };
-    until("the whole swarm", DEFAULT_TIMEOUT, || has("event: all"))?;
-    let link = stage.node(2).skep(&["ui", "--allow-changes", "--for", "5m"])?;
-    let writer = Browser::open(stage.node(2), &link)?;
+    until("the entire swarm", DEFAULT_TIMEOUT, || has("event: all"))?;
+    let link = fixture.node(2).skep(&["ui", "--allow-changes", "--for", "5m"])?;
+    let writer = Browser::open(fixture.node(2), &link)?;
     let (status, text) = writer.scale(service, 2)?;
     ensure!(status == 200, "{status} {text}");
     until("two tasks on the page", DEFAULT_TIMEOUT, || has(r#""running":2"#))?;
     until("the load of nodes", DEFAULT_TIMEOUT, || has(r#""cpus":"#))?;
-    let environment = stage.docker(&[
+    let environment = fixture.docker(&[
         "service",
         "inspect",
         "seen",
@@ -84,7 +84,7 @@ fn scaled(stage: &Fixture, service: &Value, seen: &std::path::Path) -> Result<()
         "{{.Spec.TaskTemplate.ContainerSpec.Env}}",
     ])?;
     ensure!(environment.contains("hunter2"), "{environment}");
-    changes_have_limits(stage, &writer)
+    changes_have_limits(fixture, &writer)
 }
 
 fn changes_have_limits(fixture: &Fixture, writer: &Browser<'_>) -> Result<()> {

@@ -16,7 +16,7 @@ fn a_browser_scales_a_service(fixture: &Fixture) -> Result<()> {
     fixture.create("shop", 2, &[], &[])?;
     let on = ["ui", "on", "--listen", "0.0.0.0:2378", "--allow-changes"];
     fixture.node(1).skep(&on)?;
-    let result = click(fixture).and_then(|()| has_its_name(fixture));
+    let result = click(fixture).and_then(|()| check_gateway_certificate(fixture));
     fixture.node(1).skep(&["ui", "off"])?;
     result?;
     fixture.remove(&["shop"])
@@ -37,7 +37,7 @@ fn click(fixture: &Fixture) -> Result<()> {
 }
 
 /// With a certificate of the gateway, browsers open the page without a warning, and links have its name.
-fn has_its_name(fixture: &Fixture) -> Result<()> {
+fn check_gateway_certificate(fixture: &Fixture) -> Result<()> {
     const NAME: &str = "page.example.com";
     let key = KeyPair::generate()?;
     let certificate = CertificateParams::new([NAME.to_string()])?.self_signed(&key)?;
@@ -59,9 +59,9 @@ fn has_its_name(fixture: &Fixture) -> Result<()> {
     node.skep(&set)?;
     let to = format!("{NAME}:2378:{}", node.address());
     let url = format!("https://{NAME}:2378/");
-    let ask = ["curl", "-sS", "--cacert", &cert, "--resolve", &to, &url];
+    let query = ["curl", "-sS", "--cacert", &cert, "--resolve", &to, &url];
     let (page, _) = until("the page with its certificate", DEFAULT_TIMEOUT, || {
-        fixture.cluster.client.exec(&ask)?.ok().map(Some)
+        fixture.cluster.client.exec(&query)?.ok().map(Some)
     })?;
     ensure!(page.contains("<title>Skep</title>"), "{page}");
     ensure!(

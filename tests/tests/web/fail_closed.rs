@@ -15,10 +15,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         "a_removed_auth_service_fails_closed",
         a_removed_auth_service_fails_closed,
     ),
-    (
-        "a_hostname_counts_only_in_its_stack",
-        a_hostname_counts_only_in_its_stack,
-    ),
+    ("hostname_is_scoped_to_its_stack", hostname_is_scoped_to_its_stack),
     ("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
 ];
 
@@ -41,7 +38,7 @@ fn wait_for_finding(fixture: &Fixture, text: &str) -> Result<()> {
     found.map(drop)
 }
 
-fn a_wrong_label_fails_closed(stage: &Fixture) -> Result<()> {
+fn a_wrong_label_fails_closed(fixture: &Fixture) -> Result<()> {
     let create = |options: &str| format!("{CREATE} --replicas 0 {options} skep-test");
     for (command, expected) in [
         (
@@ -81,17 +78,17 @@ fn a_wrong_label_fails_closed(stage: &Fixture) -> Result<()> {
             "skep.dns.address?",
         ),
     ] {
-        let error = stage.node(1).docker(&words(&command))?.refused()?;
+        let error = fixture.node(1).docker(&words(&command))?.refused()?;
         ensure!(error.contains(expected), "{command}: {error}");
     }
-    stage.docker(&words(&create(
+    fixture.docker(&words(&create(
         "--name outside --container-label traefik.enable=false --label skep.volume.pause=1min",
     )))?;
-    wait_for_finding(stage, "ignores the container label traefik.enable")?;
-    stage.remove(&["outside"])
+    wait_for_finding(fixture, "ignores the container label traefik.enable")?;
+    fixture.remove(&["outside"])
 }
 
-fn an_invalid_rule_fails_closed(stage: &Fixture) -> Result<()> {
+fn an_invalid_rule_fails_closed(fixture: &Fixture) -> Result<()> {
     let labels = [
         "skep.http.port=80",
         "skep.http.network=public",
@@ -100,14 +97,14 @@ fn an_invalid_rule_fails_closed(stage: &Fixture) -> Result<()> {
         "skep.http.routers.admin.middlewares=lan",
         "skep.http.middlewares.lan.ipallowlist.sourcerange=203.0.113.0/24",
     ];
-    stage.create("site", 1, &labels, &[])?;
-    stage.wait_for("http://g/", 200)?;
-    stage.wait_for("http://g/admin/x", 403)?;
+    fixture.create("site", 1, &labels, &[])?;
+    fixture.wait_for("http://g/", 200)?;
+    fixture.wait_for("http://g/admin/x", 403)?;
     let invalid = "skep.http.routers.admin.rule=Host(`g`) && PathRegexp(`^/admin/(`)";
-    stage.docker(&["service", "update", "--detach", "--label-add", invalid, "site"])?;
-    stage.wait_for("http://g/admin/x", 503)?;
-    wait_for_finding(stage, "service site: router admin is closed")?;
-    stage.remove(&["site"])
+    fixture.docker(&["service", "update", "--detach", "--label-add", invalid, "site"])?;
+    fixture.wait_for("http://g/admin/x", 503)?;
+    wait_for_finding(fixture, "service site: router admin is closed")?;
+    fixture.remove(&["site"])
 }
 
 fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
@@ -135,13 +132,13 @@ fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["own_web", "guest_web", "shared_auth"])
 }
 
-fn a_hostname_counts_only_in_its_stack(stage: &Fixture) -> Result<()> {
+fn hostname_is_scoped_to_its_stack(fixture: &Fixture) -> Result<()> {
     let create = |stack: &str, name: &str, options: &str| {
         let service = format!("{stack}_{name}");
-        stage.docker(&words(&format!(
+        fixture.docker(&words(&format!(
             "{CREATE} --name {service} --label com.docker.stack.namespace={stack} --network public {options} skep-test"
         )))?;
-        swarm::wait_for_replicas(stage.node(1), &service, "1/1", DEFAULT_TIMEOUT)
+        swarm::wait_for_replicas(fixture.node(1), &service, "1/1", DEFAULT_TIMEOUT)
     };
     create("home", "auth", "--hostname sso.home.test")?;
     // A template hides the name from the managers' lookup.
@@ -153,11 +150,11 @@ fn a_hostname_counts_only_in_its_stack(stage: &Fixture) -> Result<()> {
         );
         create("home", name, &labels)?;
     }
-    stage.wait_for("http://home-inner/", 200)?;
-    stage.wait_for("http://home-outer/", 500)?;
-    stage.remove(&["home_auth"])?;
-    stage.wait_for("http://home-inner/", 503)?;
-    stage.remove(&["home_inner", "home_outer", "rogue_auth"])
+    fixture.wait_for("http://home-inner/", 200)?;
+    fixture.wait_for("http://home-outer/", 500)?;
+    fixture.remove(&["home_auth"])?;
+    fixture.wait_for("http://home-inner/", 503)?;
+    fixture.remove(&["home_inner", "home_outer", "rogue_auth"])
 }
 
 fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {

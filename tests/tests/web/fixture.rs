@@ -9,7 +9,7 @@ use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Fixture>] = &[("switched_off_it_leaves_nothing", switched_off_it_leaves_nothing)];
+pub const TESTS: &[Test<Fixture>] = &[("disabled_gateway_cleans_up", disabled_gateway_cleans_up)];
 
 /// Three managers with a gateway on each.
 pub struct Fixture {
@@ -29,11 +29,11 @@ impl Fixture {
         let cluster = Cluster::builder("gateway").nodes(3).build()?;
         println!("{}", cluster.summary());
         swarm::form(&cluster)?;
-        let stage = Self { cluster };
-        stage.docker(&["network", "create", "--driver", "overlay", "public"])?;
-        stage.node(1).skep(&["gateway", "on"])?;
-        stage.spread(true)?;
-        Ok(stage)
+        let fixture = Self { cluster };
+        fixture.docker(&["network", "create", "--driver", "overlay", "public"])?;
+        fixture.node(1).skep(&["gateway", "on"])?;
+        fixture.spread(true)?;
+        Ok(fixture)
     }
 
     /// Whether the connections of the tests' one client are spread over all gateways, so that tests reach
@@ -102,7 +102,7 @@ impl Fixture {
         let output = self.cluster.client.exec(&[&curl[..], options, &[url]].concat())?;
         let text = output
             .ok()
-            .with_context(|| format!("ask for {url} through node {node}"))?;
+            .with_context(|| format!("request {url} through node {node}"))?;
         let status = text.split(' ').nth(1).and_then(|word| word.parse().ok());
         Ok(Page {
             status: status.with_context(|| format!("no status: {text:?}"))?,
@@ -112,7 +112,7 @@ impl Fixture {
 
     /// Polls through every node until all respond with this status. Returns the last response.
     pub fn wait_for(&self, url: &str, status: u16) -> Result<Page> {
-        // Each request may reach any gateway, so three answers do not show that all gateways know a change.
+        // Each request may reach any gateway, so three responses do not show that all gateways know a change.
         self.node(1).wait_until_all_applied()?;
         let (page, took) = until(&format!("{status} for {url}"), DEFAULT_TIMEOUT, || {
             let pages = (1..=3).map(|node| self.fetch(node, url, &[]));
@@ -124,7 +124,7 @@ impl Fixture {
             })
         })?;
         if took > Duration::from_secs(1) {
-            println!("    {url} answers {status} after {took:.1?}");
+            println!("    {url} returns {status} after {took:.1?}");
         }
         Ok(page)
     }
@@ -168,7 +168,7 @@ impl Fixture {
     }
 }
 
-fn switched_off_it_leaves_nothing(fixture: &Fixture) -> Result<()> {
+fn disabled_gateway_cleans_up(fixture: &Fixture) -> Result<()> {
     fixture.node(1).skep(&["gateway", "off"])?;
     swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
     fixture.docker(&["network", "rm", "public"])?;
@@ -179,6 +179,6 @@ fn switched_off_it_leaves_nothing(fixture: &Fixture) -> Result<()> {
         })?;
     }
     let refused = fixture.fetch(1, "http://shop.example.com/", &[]);
-    ensure!(refused.is_err(), "port 80 still answers: {refused:?}");
+    ensure!(refused.is_err(), "port 80 still responds: {refused:?}");
     Ok(())
 }

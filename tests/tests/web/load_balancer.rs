@@ -7,7 +7,10 @@ use skep_tests::until;
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("haproxy_names_the_client", haproxy_names_the_client)];
+pub const TESTS: &[Test<Fixture>] = &[(
+    "haproxy_passes_the_client_address",
+    haproxy_passes_the_client_address,
+)];
 
 /// HAProxy's port, the scheme, and the end of its `server` line.
 const LISTENERS: [(u16, &str, &str); 4] = [
@@ -17,7 +20,7 @@ const LISTENERS: [(u16, &str, &str); 4] = [
     (9004, "https", "443 send-proxy-v2 proxy-v2-options crc32c"),
 ];
 
-fn haproxy_names_the_client(fixture: &Fixture) -> Result<()> {
+fn haproxy_passes_the_client_address(fixture: &Fixture) -> Result<()> {
     let client = &fixture.cluster.client;
     let labels = [
         "skep.http.port=80",

@@ -9,13 +9,13 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[(
-    "it_joins_networks_and_leaves_them",
-    it_joins_networks_and_leaves_them,
+    "gateway_joins_and_leaves_networks",
+    gateway_joins_and_leaves_networks,
 )];
 
-fn it_joins_networks_and_leaves_them(stage: &Fixture) -> Result<()> {
-    let gateways = swarm::containers(&stage.cluster, "skep-gateway")?;
-    stage.docker(&[
+fn gateway_joins_and_leaves_networks(fixture: &Fixture) -> Result<()> {
+    let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    fixture.docker(&[
         "network",
         "create",
         "--driver",
@@ -40,18 +40,18 @@ fn it_joins_networks_and_leaves_them(stage: &Fixture) -> Result<()> {
         "--label",
         "skep.http.routers.vault.rule=Host(`vault.example.com`) || Host(`skep-gateway`)",
     ];
-    stage.docker(&[&create[..], &labels, &["skep-test"]].concat())?;
-    stage.wait_for("http://vault.example.com/", 200)?;
+    fixture.docker(&[&create[..], &labels, &["skep-test"]].concat())?;
+    fixture.wait_for("http://vault.example.com/", 200)?;
     ensure!(
-        swarm::containers(&stage.cluster, "skep-gateway")? == gateways,
+        swarm::containers(&fixture.cluster, "skep-gateway")? == gateways,
         "the gateways were replaced"
     );
-    containers_reach_the_gateway_by_name(stage)?;
+    containers_reach_the_gateway_by_name(fixture)?;
     // As `docker stack rm` does it: the network goes right after the service.
-    stage.remove(&["vault"])?;
-    stage.docker(&["network", "rm", "secret"])?;
-    swarm::wait_for_removal(&stage.cluster, "vault", DEFAULT_TIMEOUT)?;
-    stage.wait_for("http://vault.example.com/", 404)?;
+    fixture.remove(&["vault"])?;
+    fixture.docker(&["network", "rm", "secret"])?;
+    swarm::wait_for_removal(&fixture.cluster, "vault", DEFAULT_TIMEOUT)?;
+    fixture.wait_for("http://vault.example.com/", 404)?;
     Ok(())
 }
 

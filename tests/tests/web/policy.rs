@@ -1,5 +1,5 @@
-//! Tests network policy on a real cluster: isolation, ingress and egress rules, audit mode, and the ways around
-//! them through published ports, the gateway, the ingress network and DNS.
+//! Tests network policy on a real cluster: isolation, ingress and egress rules, audit mode, and the ways
+//! around them through published ports, the gateway, the ingress network and DNS.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -14,8 +14,8 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[(
-    "network_rules_have_no_way_around",
-    network_rules_have_no_way_around,
+    "network_policy_cannot_be_bypassed",
+    network_policy_cannot_be_bypassed,
 )];
 
 const NETWORK: &str = "shared";
@@ -40,7 +40,7 @@ struct Stacks<'a> {
     flows: FlowStream,
 }
 
-fn network_rules_have_no_way_around(fixture: &Fixture) -> Result<()> {
+fn network_policy_cannot_be_bypassed(fixture: &Fixture) -> Result<()> {
     let result = Stacks::create(fixture).and_then(|stacks| {
         stacks.check_isolation().context("isolation")?;
         stacks.check_ingress_rules().context("ingress rules")?;

@@ -13,8 +13,11 @@ pub const TESTS: &[Test<Fixture>] = &[
     ("every_node_serves_a_route", every_node_serves_a_route),
     ("a_task_sees_the_client", a_task_sees_the_client),
     ("each_node_counts_requests", each_node_counts_requests),
-    ("only_what_labels_name_is_public", only_what_labels_name_is_public),
-    ("its_ports_are_its_own", its_ports_are_its_own),
+    (
+        "only_labelled_services_are_exposed",
+        only_labelled_services_are_exposed,
+    ),
+    ("gateway_ports_are_reserved", gateway_ports_are_reserved),
 ];
 
 const SHOP: &[&str] = &[
@@ -51,21 +54,21 @@ fn every_node_serves_a_route(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn each_node_counts_requests(stage: &Fixture) -> Result<()> {
+fn each_node_counts_requests(fixture: &Fixture) -> Result<()> {
     let labels = [
         "skep.http.port=80",
         "skep.http.routers.first.rule=Host(`first.example.com`)",
         "skep.http.routers.second.rule=Host(`second.example.com`)",
     ];
-    stage.create("counted", 1, &labels, &[])?;
-    stage.wait_for("http://first.example.com/", 200)?;
+    fixture.create("counted", 1, &labels, &[])?;
+    fixture.wait_for("http://first.example.com/", 200)?;
     for _ in 0..5 {
-        stage.fetch(2, "http://second.example.com/", &[])?;
+        fixture.fetch(2, "http://second.example.com/", &[])?;
     }
     // Each node forwards connections to the gateways of all nodes.
     until("the counters", DEFAULT_TIMEOUT, || {
         let mut requests = 0;
-        for node in &stage.cluster.nodes {
+        for node in &fixture.cluster.nodes {
             let stats: Value = serde_json::from_str(&node.skep(&["gateway", "stats", "--output", "json"])?)?;
             let rows = stats.as_array().context("no list")?.iter();
             let rows = rows.filter(|row| row["router"] == "second" && row["service"] == "counted");
@@ -73,7 +76,7 @@ fn each_node_counts_requests(stage: &Fixture) -> Result<()> {
         }
         Ok((requests == 5).then_some(()))
     })?;
-    stage.remove(&["counted"])
+    fixture.remove(&["counted"])
 }
 
 fn a_task_sees_the_client(fixture: &Fixture) -> Result<()> {
@@ -107,7 +110,7 @@ fn a_task_sees_the_client(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["shop"])
 }
 
-fn only_what_labels_name_is_public(fixture: &Fixture) -> Result<()> {
+fn only_labelled_services_are_exposed(fixture: &Fixture) -> Result<()> {
     // The routes lack traefik.enable, use a missing middleware, or are on an internal entry point.
     let silent = [
         "traefik.http.routers.silent.rule=Host(`silent.example.com`)",
@@ -152,12 +155,13 @@ fn a_router_is_enough_unless_the_gateway_is_strict(fixture: &Fixture) -> Result<
     let on = |options: &[&str]| fixture.node(1).skep(&[&["gateway", "on"], options].concat());
     fixture.wait_for(URL, 200)?;
     let preview = on(&["--dry-run"])?;
-    let says = |start: &str| {
-        let mut remarks = preview.split("\n\n");
-        remarks.any(|remark| remark.contains(start) && remark.contains("silent") && !remark.contains("admin"))
+    let mentions = |start: &str| {
+        let mut paragraphs = preview.split("\n\n");
+        paragraphs
+            .any(|remark| remark.contains(start) && remark.contains("silent") && !remark.contains("admin"))
     };
     ensure!(
-        says("answer HTTP only") && says("no label traefik.enable"),
+        mentions("serve only HTTP") && mentions("no label traefik.enable"),
         "{preview}"
     );
     on(&["--strict"])?;
@@ -195,7 +199,7 @@ fn a_router_is_enough_unless_the_gateway_is_strict(fixture: &Fixture) -> Result<
     fixture.wait_for(URL, 404).map(drop)
 }
 
-fn its_ports_are_its_own(fixture: &Fixture) -> Result<()> {
+fn gateway_ports_are_reserved(fixture: &Fixture) -> Result<()> {
     let refused = fixture
         .node(1)
         .docker(&["service", "create", "--detach", "-p", "443:80", "skep-test"])?;

@@ -1,7 +1,7 @@
 //! Deploys the unchanged Traefik stack files in `traefik_stacks/`, and runs the checks at the top of each
 //! file.
-//! - `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]` sends a request and checks the answer.
-//! - `# always ...` is like `fetch`, but requires that answer several times in a row, through all nodes.
+//! - `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]` sends a request and checks the response.
+//! - `# always ...` is like `fetch`, but requires that response several times in a row, through all nodes.
 //! - `# list TEXT` requires TEXT in the output of `skep gateway ls`.
 
 use std::fs;
@@ -30,15 +30,15 @@ const SHARED: &[&[&str]] = &[
     &["forward-auth", "forwardauth.address=http://authelia_auth/"],
 ];
 
-fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
+fn stacks_for_traefik_work_unchanged(fixture: &Fixture) -> Result<()> {
     for middleware in SHARED {
         let set = ["gateway", "middleware", "set"];
-        stage.node(1).skep(&[&set[..], middleware].concat())?;
+        fixture.node(1).skep(&[&set[..], middleware].concat())?;
     }
     let files = files()?;
     for (name, file) in &files {
         let file = file.to_str().context("the file's name is no text")?;
-        stage.docker(&[
+        fixture.docker(&[
             "stack",
             "deploy",
             "--detach=true",
@@ -61,18 +61,18 @@ fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
                 DEFAULT_TIMEOUT / 4
             };
             let outcome = match line.split_once(' ').map(|(_, rest)| rest.split_once(' ')) {
-                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2], max_wait),
+                Some(Some(("ask", rest))) if line.starts_with('#') => check(fixture, rest, &[2], max_wait),
                 Some(Some(("always", rest))) if line.starts_with('#') => {
-                    check(stage, rest, &[1, 2, 3].repeat(4), max_wait)
+                    check(fixture, rest, &[1, 2, 3].repeat(4), max_wait)
                 }
-                Some(Some(("list", rest))) if line.starts_with('#') => listed(stage, rest),
+                Some(Some(("list", rest))) if line.starts_with('#') => listed(fixture, rest),
                 _ => Ok(()),
             };
             wrong.extend(outcome.err().map(|error| format!("{name}: {line}: {error:#}")));
         }
     }
     let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
-    stage.docker(&[&["stack", "rm"], &names[..]].concat())?;
+    fixture.docker(&[&["stack", "rm"], &names[..]].concat())?;
     println!("    {} stacks", names.len());
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     Ok(())
@@ -95,16 +95,16 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
 
 /// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was
 /// deployed.
-fn check(stage: &Fixture, line: &str, nodes: &[usize], max_wait: Duration) -> Result<()> {
-    let (question, answer) = line.split_once(" = ").context("no answer")?;
-    let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));
-    let mut words = question.split(' ');
+fn check(fixture: &Fixture, line: &str, nodes: &[usize], max_wait: Duration) -> Result<()> {
+    let (request, expected) = line.split_once(" = ").context("no response")?;
+    let (status, text) = expected.split_once(' ').unwrap_or((expected, ""));
+    let mut words = request.split(' ');
     let url = words.next().context("no URL")?;
     let options: Vec<&str> = words.collect();
     let mut last = None;
-    let found = until("the answer", max_wait, || {
+    let found = until("the response", max_wait, || {
         for node in nodes {
-            let page = stage.fetch(*node, url, &options)?;
+            let page = fixture.fetch(*node, url, &options)?;
             if page.status.to_string() != status || !page.text.to_lowercase().contains(&text.to_lowercase()) {
                 last = Some(page);
                 return Ok(None);
@@ -114,7 +114,7 @@ fn check(stage: &Fixture, line: &str, nodes: &[usize], max_wait: Duration) -> Re
     });
     match found {
         Ok(_) => Ok(()),
-        Err(error) => bail!("{error:#}; the last answer: {last:?}"),
+        Err(error) => bail!("{error:#}; the last response: {last:?}"),
     }
 }
 

@@ -24,9 +24,12 @@ pub const TESTS: &[Test<Fixture>] = &[
         "a_worker_that_dies_is_replaced_at_once",
         a_worker_that_dies_is_replaced_at_once,
     ),
-    ("its_own_update_fails_no_request", its_own_update_fails_no_request),
-    ("the_ports_change_hands", the_ports_change_hands),
-    ("it_goes_on_without_the_agent", it_goes_on_without_the_agent),
+    ("gateway_update_fails_no_request", gateway_update_fails_no_request),
+    (
+        "ports_move_between_service_and_gateway",
+        ports_move_between_service_and_gateway,
+    ),
+    ("gateway_runs_without_the_agent", gateway_runs_without_the_agent),
 ];
 
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -47,7 +50,7 @@ fn under_load(fixture: &Fixture, change: impl FnOnce() -> Result<()>) -> Result<
     fixture.wait_for(&url, 200)?;
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let asker = scope.spawn(|| {
+        let requester = scope.spawn(|| {
             let mut replies = Vec::new();
             loop {
                 let is_last = done.load(Ordering::SeqCst);
@@ -60,12 +63,14 @@ fn under_load(fixture: &Fixture, change: impl FnOnce() -> Result<()>) -> Result<
         });
         let changed = change();
         done.store(true, Ordering::SeqCst);
-        let replies = asker.join().unwrap_or_else(|_| bail!("the asker panicked"))?;
+        let replies = requester
+            .join()
+            .unwrap_or_else(|_| bail!("the client panicked"))?;
         changed.map(|()| replies)
     })
 }
 
-/// No request may fail, nor be answered with an error of the gateway.
+/// No request may fail, nor get an error from the gateway.
 fn check(fixture: &Fixture, replies: &[Reply]) -> Result<()> {
     let failed: Vec<&Reply> = replies
         .iter()
@@ -150,7 +155,7 @@ fn a_worker_that_dies_is_replaced_at_once(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn its_own_update_fails_no_request(fixture: &Fixture) -> Result<()> {
+fn gateway_update_fails_no_request(fixture: &Fixture) -> Result<()> {
     let before = swarm::containers(&fixture.cluster, "skep-gateway")?;
     let replies = under_load(fixture, || {
         fixture.docker(&["service", "update", "--quiet", "--force", "skep-gateway"])?;
@@ -169,60 +174,69 @@ fn its_own_update_fails_no_request(fixture: &Fixture) -> Result<()> {
 /// Moves the ports from another service to the gateway and back, with the commands in
 /// `docs/guides/migrate-from-traefik.md`. A change of ports replaces a service's tasks, so nothing responds
 /// until the first new task runs.
-fn the_ports_change_hands(stage: &Fixture) -> Result<()> {
-    let skep = |arguments: &[&str]| stage.node(1).skep(&[&["gateway"], arguments].concat());
+fn ports_move_between_service_and_gateway(fixture: &Fixture) -> Result<()> {
+    let skep = |arguments: &[&str]| fixture.node(1).skep(&[&["gateway"], arguments].concat());
     let update = |change: &str, port: &str| {
         let update = ["service", "update", "--quiet", "--detach", change, port, "old"];
-        stage.docker(&update)
+        fixture.docker(&update)
     };
-    let url = format!("http://{}/", stage.node(2).address());
-    let answered = || {
-        // Until then, the answer could come from the port's former service.
-        stage.node(1).wait_until_all_applied()?;
-        until("an answer", DEFAULT_TIMEOUT, || {
-            Ok(stage.fetch(2, &url, &[]).ok())
+    let url = format!("http://{}/", fixture.node(2).address());
+    let wait_for_response = || {
+        // Until then, the response could come from the port's former service.
+        fixture.node(1).wait_until_all_applied()?;
+        until("a response", DEFAULT_TIMEOUT, || {
+            Ok(fixture.fetch(2, &url, &[]).ok())
         })
     };
     skep(&["on", "--http", "8080", "--https", "8443"])?;
-    stage.create("old", 1, &[], &["--publish", "80:80"])?;
-    let there = under_load(stage, || {
+    fixture.create("old", 1, &[], &["--publish", "80:80"])?;
+    let there = under_load(fixture, || {
         update("--publish-rm", "80")?;
         skep(&["on", "--http", "80", "--https", "443"])?;
-        answered().map(drop)
+        wait_for_response().map(drop)
     })?;
-    let back = under_load(stage, || {
+    let back = under_load(fixture, || {
         skep(&["off"])?;
         update("--publish-add", "80:80")?;
-        answered().map(drop)
+        wait_for_response().map(drop)
     })?;
     for (way, replies) in [("to the gateway", there), ("back", back)] {
         let failed = replies.iter().filter(|reply| !reply.ok).count();
         let gap = INTERVAL * u32::try_from(failed)?;
-        println!("    {way}: nobody answered for {gap:?}");
+        println!("    {way}: no response for {gap:?}");
         ensure!(
             replies.last().is_some_and(|reply| reply.ok),
             "{:?}",
             replies.last()
         );
     }
-    stage.remove(&["old"])?;
+    fixture.remove(&["old"])?;
     skep(&["on"]).map(drop)
 }
 
 /// The gateway keeps its last configuration, and receives changes again when the agent is back.
-fn it_goes_on_without_the_agent(stage: &Fixture) -> Result<()> {
-    let replies = under_load(stage, || {
-        for node in &stage.cluster.nodes {
+fn gateway_runs_without_the_agent(fixture: &Fixture) -> Result<()> {
+    let replies = under_load(fixture, || {
+        for node in &fixture.cluster.nodes {
             node.stop_agent(Signal::SIGKILL)?;
         }
         std::thread::sleep(Duration::from_secs(1));
-        stage.cluster.nodes.iter().try_for_each(|node| node.start_agent())
+        fixture
+            .cluster
+            .nodes
+            .iter()
+            .try_for_each(|node| node.start_agent())
     })?;
-    check(stage, &replies)?;
+    check(fixture, &replies)?;
     until("a leader", DEFAULT_TIMEOUT, || {
-        Ok(stage.node(1).docker(&["node", "ls"])?.ok().is_ok().then_some(()))
+        Ok(fixture
+            .node(1)
+            .docker(&["node", "ls"])?
+            .ok()
+            .is_ok()
+            .then_some(()))
     })?;
-    stage.remove(&["web"])?;
-    stage.wait_for(&format!("http://{}/", stage.node(2).address()), 404)?;
+    fixture.remove(&["web"])?;
+    fixture.wait_for(&format!("http://{}/", fixture.node(2).address()), 404)?;
     Ok(())
 }

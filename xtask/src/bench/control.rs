@@ -43,11 +43,11 @@ pub struct Options {
 /// after an error.
 pub fn run(options: &Options) -> Result<()> {
     require_root("measuring")?;
-    let is_selected = |figure: &&Metric| {
+    let is_selected = |metric: &&Metric| {
         if options.only.is_empty() {
-            return !(options.agent.smoke && figure.is_slow);
+            return !(options.agent.smoke && metric.is_slow);
         }
-        options.only.iter().any(|part| figure.name.contains(part))
+        options.only.iter().any(|part| metric.name.contains(part))
     };
     let metrics: Vec<&Metric> = metrics::ALL.iter().filter(is_selected).collect();
     ensure!(

@@ -73,7 +73,7 @@ pub fn run(options: &Options) -> Result<()> {
         let rsync = || step::timed("copy with rsync", || measure_rsync(source, target, megabytes));
         let rsync = (!options.alone).then(rsync).transpose()?;
         let (skep, restart) = step::timed("move with Skep", || measure_skep(source, target, megabytes))?;
-        for (method, figures) in [("Skep", skep)]
+        for (method, results) in [("Skep", skep)]
             .into_iter()
             .chain(rsync.map(|rsync| ("rsync", rsync)))
         {
@@ -81,7 +81,7 @@ pub fn run(options: &Options) -> Result<()> {
                 first_pass,
                 downtime: silence,
                 last_pass_bytes,
-            } = figures;
+            } = results;
             let sent = last_pass_bytes as f64 / MB as f64;
             let share = 100.0 * sent / megabytes as f64;
             rows.push(format!(
@@ -188,12 +188,12 @@ fn measure_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(MoveRes
     source.docker_ok(&["service", "update", "--quiet", "--detach", "--force", "db"])?;
     let restart = downtime_before_start(target, 3)?;
     let (after, _) = wait_for_phase(source, "moved")?;
-    let figures = MoveResults {
+    let results = MoveResults {
         first_pass: first_pass.as_secs_f64(),
         downtime: silence,
         last_pass_bytes: after.saturating_sub(before),
     };
-    Ok((figures, restart))
+    Ok((results, restart))
 }
 
 /// Waits until the move reaches `phase`. Returns the bytes sent so far and the time spent waiting.

@@ -48,8 +48,8 @@ pub struct Options {
 }
 
 impl Options {
-    fn is_selected(&self, figure: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|pattern| figure.contains(pattern))
+    fn is_selected(&self, metric: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|pattern| metric.contains(pattern))
     }
 
     fn peers(&self, notes: &mut Vec<String>) -> Result<Peers> {
@@ -69,7 +69,7 @@ impl Options {
     }
 
     fn check(&self) -> Result<()> {
-        let names: Vec<&str> = report::ALL.iter().map(|figure| figure.name).collect();
+        let names: Vec<&str> = report::ALL.iter().map(|metric| metric.name).collect();
         for pattern in &self.only {
             ensure!(
                 names.iter().any(|name| name.contains(pattern)),
@@ -108,7 +108,7 @@ fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mu
         report::MEMORY_ROUTES,
     ]
     .iter()
-    .any(|figure| options.is_selected(figure))
+    .any(|metric| options.is_selected(metric))
     {
         let (count, note) = memory::connection_count(smoke)?;
         notes.push(note);
@@ -116,14 +116,14 @@ fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mu
     }
     let wants_latency = options.is_selected(report::P50) || options.is_selected(report::P99);
     // Half load is derived from the throughput of the first workload.
-    let wanted = |workload: &&Workload| {
+    let is_needed = |workload: &&Workload| {
         options.is_selected(workload.name) || wants_latency && workload.name == workload::KEEP_ALIVE
     };
-    let workloads: Vec<&Workload> = workload::ALL.iter().filter(wanted).collect();
+    let workloads: Vec<&Workload> = workload::ALL.iter().filter(is_needed).collect();
     let _awake = (!smoke)
         .then(|| KeepAwake::start(&testbox::build()?))
         .transpose()?;
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut rates = PROXIES.map(|_| Vec::new());
     for round in 0..options.rounds {
         for workload in &workloads {
@@ -143,7 +143,7 @@ fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mu
                 rows.push(Row::new(report::P99, side, latency.p99));
             }
         }
-        print_progress(round + 1, options.rounds, begin.elapsed());
+        print_progress(round + 1, options.rounds, start.elapsed());
         report::build(rows).write(smoke)?;
     }
     Ok(())
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_load_is_that_of_the_slowest() {
+    fn half_load_is_based_on_slowest_proxy() {
         let rates = [vec![900.0, 1000.0, 5000.0], vec![400.0, 300.0, 100.0]];
         assert_eq!(half_load(&rates), 150.0);
     }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goal_inside_the_interval_is_open() {
+    fn goal_inside_interval_is_undecided() {
         let ratio = |low, high| {
             Some(Median {
                 value: (low + high) / 2.0,
@@ -77,11 +77,14 @@ mod tests {
                 high,
             })
         };
-        let most = Some(Bound::AtMost(0.8));
-        assert_eq!(verdict(most, ratio(0.6, 0.8)), "yes");
-        assert_eq!(verdict(most, ratio(0.7, 0.9)), "open");
-        assert_eq!(verdict(most, ratio(0.81, 0.9)), "no");
+        let at_most = Some(Bound::AtMost(0.8));
+        assert_eq!(verdict(at_most, ratio(0.6, 0.8)), "yes");
+        assert_eq!(verdict(at_most, ratio(0.7, 0.9)), "open");
+        assert_eq!(verdict(at_most, ratio(0.81, 0.9)), "no");
         assert_eq!(verdict(Some(Bound::AtLeast(2.0)), ratio(2.0, 3.0)), "yes");
-        assert_eq!((verdict(None, ratio(1.0, 1.0)), verdict(most, None)), ("-", "-"));
+        assert_eq!(
+            (verdict(None, ratio(1.0, 1.0)), verdict(at_most, None)),
+            ("-", "-")
+        );
     }
 }

@@ -78,7 +78,7 @@ fn measure(
         &options.variants
     };
     let total = options.kills * variants.len();
-    let begin = Instant::now();
+    let start = Instant::now();
     for round in 0..options.kills {
         for (index, variant) in variants.iter().enumerate() {
             let victim = swarm.prepare(*variant)?;
@@ -90,7 +90,7 @@ fn measure(
                 new.extend(keepalived.kill_active_nodes()?.iter().map(Row::from_keepalived));
             }
             let done = round * variants.len() + index + 1;
-            print_progress(done, total, begin.elapsed(), &new);
+            print_progress(done, total, start.elapsed(), &new);
             rows.extend(new);
             report::build(rows, stressed).write(options.agent.smoke)?;
         }

@@ -134,14 +134,14 @@ fn measure(
     }
     let _awake = (!smoke).then(|| KeepAwake::start(&testbox.path)).transpose()?;
     let rounds = options.rounds();
-    let begin = Instant::now();
+    let start = Instant::now();
     let runs_per_round: usize = comparisons.iter().map(|comparison| comparison.runs()).sum();
     let mut done = 0;
     for round in 0..rounds {
         for (comparison, paths) in &started {
             run_round(round, comparison, paths, options.duration(), &testbed, results)?;
             done += comparison.runs();
-            let left = estimate_remaining(done, runs_per_round * rounds as usize, begin.elapsed())
+            let left = estimate_remaining(done, runs_per_round * rounds as usize, start.elapsed())
                 .unwrap_or_default();
             println!(
                 "    round {} of {rounds}: {:<20} {:>3} min left, load {:.1}",
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_of_a_name_chooses_and_one_of_none_is_refused() {
+    fn only_matches_substrings_and_rejects_unknown_names() {
         let options = |only: &[&str]| Options {
             rounds: 1,
             ms: 20,

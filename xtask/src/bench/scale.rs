@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_swarm_of_a_thousand_nodes_is_judged() {
+    fn goals_apply_only_to_thousand_nodes() {
         let run = |nodes: u32, seconds: f64| json!({"nodes": nodes, "tasks": 30 * nodes, "deploy": {"seconds": seconds}});
         let placements = |runs: &[Value]| {
             let table = format_table(runs);

@@ -113,10 +113,10 @@ fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
             processes.push((row, program, usage::cpu_s(process)?, process));
         }
     }
-    let began = Instant::now();
+    let start = Instant::now();
     sleep(size.idle);
     for (row, program, before, process) in processes {
-        let percent = 100.0 * (usage::cpu_s(process)? - before) / began.elapsed().as_secs_f64();
+        let percent = 100.0 * (usage::cpu_s(process)? - before) / start.elapsed().as_secs_f64();
         rows[row][format!("{program}_percent")] = percent.into();
         // The RSS, not the PSS: on a real host, no other node shares the pages of the program.
         rows[row][format!("{program}_mib")] = (usage::memory_kib(process, "Rss")? / 1024.0).into();

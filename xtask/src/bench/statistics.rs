@@ -84,18 +84,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_has_no_percentile() {
+    fn empty_input_has_no_percentiles() {
         assert_eq!(summarize(&[]), None);
     }
 
     #[test]
-    fn one_value_is_all_of_them() {
+    fn single_value_is_every_percentile() {
         let summary = summarize(&[7.5]).unwrap();
         assert_eq!((summary.p50, summary.p99, summary.max), (7.5, 7.5, 7.5));
     }
 
     #[test]
-    fn order_does_not_matter_and_ranks_are_nearest() {
+    fn percentiles_use_nearest_rank_of_sorted_input() {
         let mut values: Vec<f64> = (1..=200).rev().map(f64::from).collect();
         values.swap(3, 77);
         let summary = summarize(&values).unwrap();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn one_outlier_of_a_hundred_is_the_maximum_and_not_the_99th() {
+    fn single_outlier_affects_max_but_not_p99() {
         let mut values = vec![1.0; 99];
         values.push(1000.0);
         let summary = summarize(&values).unwrap();
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_of_a_median_leaves_out_more_the_more_there_is() {
+    fn median_interval_matches_sign_test() {
         assert_eq!(median(&[]), None);
         let of = |count: u32| {
             let values: Vec<f64> = (1..=count).rev().map(f64::from).collect();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_takes_as_long_as_what_was_done() {
+    fn remaining_time_is_extrapolated_linearly() {
         let elapsed = Duration::from_secs(30);
         assert_eq!(estimate_remaining(0, 10, elapsed), None);
         assert_eq!(estimate_remaining(3, 10, elapsed), Some(Duration::from_secs(70)));

@@ -252,12 +252,12 @@ fn move_address(demo: &DemoRunner<'_>) -> Result<String> {
     let queries = sessions::start_queries(demo, (FLOATING_IP, PORT), demo.scale_duration(TRAFFIC_DURATION))?;
     thread::sleep(demo.scale_duration(KILL_DELAY));
     // The command returns once that node holds the address.
-    let begin = Instant::now();
+    let start = Instant::now();
     demo.skep(
         node,
         &["floating-ip", "move", &FLOATING_IP.to_string(), "--to", to.name()],
     )?;
-    let took = begin.elapsed();
+    let took = start.elapsed();
     ensure!(
         demo.is_smoke || address_status(demo, node)?.active_node.as_deref() == Some(to.name()),
         "{} does not hold the address",

@@ -73,11 +73,11 @@ impl<'a> DemoRunner<'a> {
     /// Runs one step of the demo. `work` returns a one-line summary.
     pub fn step(&self, title: &str, work: impl FnOnce() -> Result<String>) -> Result<()> {
         println!("\n=== {title}");
-        let begin = Instant::now();
+        let start = Instant::now();
         let result = work();
         let step = StepResult {
             title: title.to_string(),
-            took: begin.elapsed(),
+            took: start.elapsed(),
             summary: result.as_ref().ok().cloned(),
         };
         self.steps.borrow_mut().push(step);

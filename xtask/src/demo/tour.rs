@@ -64,7 +64,7 @@ pub fn form_swarm(demo: &DemoRunner<'_>) -> Result<String> {
 fn deploy(demo: &DemoRunner<'_>) -> Result<String> {
     let node = demo.cluster.node(1);
     demo.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
-    let begin = Instant::now();
+    let start = Instant::now();
     demo.create_service(
         node,
         &[
@@ -80,7 +80,7 @@ fn deploy(demo: &DemoRunner<'_>) -> Result<String> {
             "skep-test",
         ],
     )?;
-    let created = begin.elapsed();
+    let created = start.elapsed();
     swarm::wait_for_replicas(node, "web", "6/6", WAIT_TIMEOUT)?;
     // Any manager can serve the request.
     demo.docker(demo.cluster.node(2), &["service", "ls"])?;

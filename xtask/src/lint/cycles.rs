@@ -1,5 +1,5 @@
-//! Checks that a crate has no import cycles between files or between folders, so that it can be read from the
-//! bottom up.
+//! Checks that a crate has no import cycles between files or between directories, so that it can be read from
+//! the bottom up.
 //!
 //! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not
 //! count.
@@ -11,16 +11,16 @@ use anyhow::{Context, Result, bail};
 
 use super::modules::{self, Imports};
 
-/// `files`: all files of the repository, relative to `folder`.
-pub fn run(folder: &Path, files: &[String]) -> Result<()> {
-    let read = |file: &str| std::fs::read_to_string(folder.join(file)).with_context(|| file.to_string());
+/// `files`: all files of the repository, relative to `repo_dir`.
+pub fn run(repo_dir: &Path, files: &[String]) -> Result<()> {
+    let read = |file: &str| std::fs::read_to_string(repo_dir.join(file)).with_context(|| file.to_string());
     let is_root =
         |file: &&String| file.contains("src/") && (file.ends_with("/lib.rs") || file.ends_with("/main.rs"));
     let mut found = Vec::new();
     for root in files.iter().filter(is_root) {
         let imports = modules::imports(root, &read)?;
         found.extend(cycles(&imports));
-        found.extend(cycles(&between_folders(&imports)));
+        found.extend(cycles(&between_dirs(&imports)));
     }
     if !found.is_empty() {
         bail!(
@@ -31,29 +31,29 @@ pub fn run(folder: &Path, files: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Turns the imports between files into imports between sibling folders. The file `foo.rs` belongs to the
-/// folder `foo/`.
-fn between_folders(imports: &Imports) -> Imports {
+/// Turns the imports between files into imports between sibling directories. The file `foo.rs` belongs to the
+/// directory `foo/`.
+fn between_dirs(imports: &Imports) -> Imports {
     let files: BTreeSet<&String> = imports
         .keys()
         .chain(imports.values().flat_map(BTreeMap::keys))
         .collect();
-    let is_folder = |dir: &String| files.iter().any(|file| file.starts_with(dir));
-    let mut folders = Imports::new();
+    let is_dir = |dir: &String| files.iter().any(|file| file.starts_with(dir));
+    let mut dirs = Imports::new();
     for (from, targets) in imports {
         for to in targets.keys() {
             let siblings = ancestors(from).zip(ancestors(to)).find(|(a, b)| a != b);
-            if let Some((a, b)) = siblings.filter(|(a, b)| is_folder(a) && is_folder(b)) {
+            if let Some((a, b)) = siblings.filter(|(a, b)| is_dir(a) && is_dir(b)) {
                 let import = format!(
                     "{} uses {}",
                     from.trim_start_matches(&a),
                     to.trim_start_matches(&b)
                 );
-                folders.entry(a).or_default().entry(b).or_default().insert(import);
+                dirs.entry(a).or_default().entry(b).or_default().insert(import);
             }
         }
     }
-    folders
+    dirs
 }
 
 /// Returns `a/`, `a/b/` and `a/b/c/` for `a/b/c.rs`.
@@ -127,7 +127,7 @@ mod tests {
     const A_NEEDS_B: &str = "use crate::b::B; pub struct A(B); pub fn make() {}";
 
     #[test]
-    fn folders_may_not_import_each_other_even_through_different_files() {
+    fn detects_cycle_between_directories() {
         let cycles_of = |edges: &[(&str, &str)]| {
             let import = |(from, to): &(&str, &str)| {
                 (
@@ -137,7 +137,7 @@ mod tests {
             };
             let imports: Imports = edges.iter().map(import).collect();
             assert_eq!(cycles(&imports), [""; 0]);
-            cycles(&between_folders(&imports))
+            cycles(&between_dirs(&imports))
         };
         let a_to_b = ("src/a/x.rs", "src/b/x.rs");
         assert_eq!(cycles_of(&[a_to_b, ("src/b/y.rs", "src/a/y.rs")]).len(), 1);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_is_found_however_the_name_is_reachable() {
+    fn detects_cycle_through_any_import_form() {
         for b in [
             "use super::a::A; pub struct B(A);",
             "use crate::{a::{A as Other}}; pub struct B(Other);",
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_calls_its_child_may_not_be_imported_by_the_child() {
+    fn detects_cycle_between_parent_and_child() {
         let lib = "pub struct Options; fn run() { a::run() }";
         assert_eq!(cycles_in(lib, "pub fn run(_: super::Options) {}", "").len(), 1);
     }

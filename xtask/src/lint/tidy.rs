@@ -1,5 +1,5 @@
-//! Checks this project's own rules. Every file needs a header, `core/` folders must be pure, and only a few
-//! files may use `unsafe`. No file may contain `todo!` or a path on a developer's machine.
+//! Checks this project's own rules. Every file needs a header, `core/` directories must be pure, and only a
+//! few files may use `unsafe`. No file may contain `todo!` or a path on a developer's machine.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ const IMPURE: &[&str] = &[
     "UnixDatagram",
 ];
 
-/// The crates that are pure as a whole, like a `core/` folder.
+/// The crates that are pure as a whole, like a `core/` directory.
 const PURE_CRATES: &[&str] = &["control/model/src/", "control/orchestrator/src/"];
 
 /// Patterns that no source file may contain, each with its reason.
@@ -143,7 +143,7 @@ fn is_core(file: &str) -> bool {
     PURE_CRATES.iter().any(|dir| file.starts_with(dir))
         || Path::new(file)
             .parent()
-            .is_some_and(|folder| folder.components().any(|part| part.as_os_str() == "core"))
+            .is_some_and(|parent| parent.components().any(|part| part.as_os_str() == "core"))
 }
 
 /// Returns whether `line` contains `word`, other than as the suffix of a longer name.
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_core_folder_must_be_pure() {
+    fn core_directory_must_be_pure() {
         let text = "//! Pure.\n// Instant in a comment is fine\nuse std::time::Instant;\nlet brand::x = 1;\n";
         let wrong = check_source("agent/node/src/core/plan.rs", text);
         assert_eq!(
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_finds_its_breach() {
+    fn each_rule_detects_its_violation() {
         assert_eq!(check_source("a/src/b.rs", "fn main() {}\n").len(), 1);
         assert_eq!(check_source("a/src/b/mod.rs", "//! B.\n").len(), 1);
         assert_eq!(

@@ -182,11 +182,11 @@ fn read_toolchain_doc(name: &str) -> Result<String> {
 
 fn strip_html(html: &str) -> String {
     let mut text = String::new();
-    for (number, piece) in html.split('<').enumerate() {
+    for (number, fragment) in html.split('<').enumerate() {
         text += if number == 0 {
-            piece
+            fragment
         } else {
-            piece.split_once('>').map_or("", |(_, text)| text)
+            fragment.split_once('>').map_or("", |(_, text)| text)
         };
     }
     for (name, character) in [("&#34;", "\""), ("&#39;", "'"), ("&#60;", "<"), ("&#62;", ">")] {
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_becomes_text() {
+    fn converts_html_to_text() {
         let page = "<html>\n<h1>Notices</h1>\n\n\n\n<pre id=\"x\">A &#34;b&#34; &#60;c@d&#62;</pre>\n</html>";
         assert_eq!(strip_html(page), "Notices\n\nA \"b\" <c@d>");
     }

@@ -1,4 +1,4 @@
-//! Makes a signed apt repository as a plain folder, with the suite `stable` and the component `main`.
+//! Makes a signed apt repository as a plain directory, with the suite `stable` and the component `main`.
 //! The format is described at <https://wiki.debian.org/DebianRepository/Format>.
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ pub fn build_repository(dir: &Path, packages: &[PathBuf], key: &Key, time: Times
         write(&suite.join(format!("main/binary-{architecture}/Packages")), &list)?;
     }
     let mut release = ftparchive(dir);
-    // There is no `Valid-Until`, because nobody signs the folder again between two releases.
+    // There is no `Valid-Until`, because nobody signs the directory again between two releases.
     for (field, value) in [
         ("Origin", "Skep"),
         ("Label", "Skep"),

@@ -99,7 +99,7 @@ mod tests {
 
     /// The reasons against a version, after `change` was applied to a repository that has released 0.2.0.
     fn reasons(version: &str, change: impl FnOnce(&mut RepoState)) -> String {
-        let mut facts = RepoState {
+        let mut repo = RepoState {
             maintainer: "Skep <skep@example.org>".to_string(),
             uncommitted: String::new(),
             head: "abc".to_string(),
@@ -109,21 +109,21 @@ mod tests {
             changelog: "# Changelog\n\n## Unreleased\n\n- New.\n\n## 0.2.0 (2026-01-02)\n\n- Old.\n"
                 .to_string(),
         };
-        change(&mut facts);
-        let error = check(version.parse().unwrap(), &facts).err();
+        change(&mut repo);
+        let error = check(version.parse().unwrap(), &repo).err();
         error.map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
-    fn all_obstacles_to_a_new_release_are_named() {
+    fn reports_all_blockers_of_new_release() {
         assert_eq!(reasons("0.2.1", |_| ()), "");
         assert!(reasons("0.2.0", |_| ()).contains("has 0.2.0 already"));
-        let output = reasons("0.2.1", |facts| {
-            facts.maintainer = "Skep <maintainers@skep.invalid>".to_string();
-            facts.uncommitted = "?? notes.txt".to_string();
-            facts.ci_passed = false;
-            facts.manifest_version = "0.3.0".parse().unwrap();
-            facts.changelog = facts.changelog.replace("- New.", "");
+        let output = reasons("0.2.1", |repo| {
+            repo.maintainer = "Skep <maintainers@skep.invalid>".to_string();
+            repo.uncommitted = "?? notes.txt".to_string();
+            repo.ci_passed = false;
+            repo.manifest_version = "0.3.0".parse().unwrap();
+            repo.changelog = repo.changelog.replace("- New.", "");
         });
         for reason in [
             "receives no mail",
@@ -139,9 +139,9 @@ mod tests {
     #[test]
     fn a_release_is_repeated_only_at_its_own_commit() {
         let tag_at = |commit: &'static str| {
-            move |facts: &mut RepoState| {
-                facts.tagged = Some(commit.to_string());
-                facts.ci_passed = false;
+            move |repo: &mut RepoState| {
+                repo.tagged = Some(commit.to_string());
+                repo.ci_passed = false;
             }
         };
         assert_eq!(reasons("0.2.0", tag_at("abc")), "");

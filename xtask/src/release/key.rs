@@ -26,7 +26,9 @@ impl Key {
     pub fn find(name: &str, home: Option<&Path>, time: i64) -> Result<Self> {
         let list = tool::run(gpg(home).args(["--with-colons", "--list-secret-keys", "--", name]))
             .with_context(|| {
-                format!("GnuPG has no secret key {name:?}; docs/contributing/release.md says how to make one")
+                format!(
+                    "GnuPG has no secret key {name:?}; docs/contributing/release.md explains how to make one"
+                )
             })?;
         // The first `fpr` record after a `sec` record has the key's fingerprint in field 10 (doc/DETAILS of
         // GnuPG).

@@ -31,8 +31,8 @@ pub fn package() -> Result<Option<PathBuf>> {
     })
 }
 
-/// The old sources get a target folder of their own. In a shared folder, their programs would replace those
-/// under test.
+/// The old sources get a target directory of their own. In a shared directory, their programs would replace
+/// those under test.
 fn use_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
     cargo
         .current_dir(root)
@@ -88,12 +88,12 @@ mod tests {
     fn the_newest_earlier_tag_is_built_once() {
         let scratch = tempfile::tempdir().unwrap();
         let root = scratch.path();
-        let folder = scratch.path().join("target/released");
+        let cache_dir = scratch.path().join("target/released");
         let git = Git::new(root);
         let never = |_: &Path| bail!("nothing is to be built");
         script(root, "git init -q; commit 0.9.0; git tag v0.9.0");
         assert_eq!(
-            find_or_build(&git, &folder, never).unwrap(),
+            find_or_build(&git, &cache_dir, never).unwrap(),
             None,
             "a release is not its own predecessor"
         );
@@ -109,15 +109,15 @@ mod tests {
             write(&root.join("source"), "damaged")?;
             bail!("interrupted")
         };
-        let error = find_or_build(&git, &folder, interrupted).unwrap_err();
+        let error = find_or_build(&git, &cache_dir, interrupted).unwrap_err();
         assert_eq!(format!("{error:#}"), "build the tag v0.10.0: interrupted");
         let resumed = |root: &Path| {
             assert!(root.join("target/compiled").exists());
             build(root)
         };
-        let package = find_or_build(&git, &folder, resumed).unwrap().unwrap();
+        let package = find_or_build(&git, &cache_dir, resumed).unwrap().unwrap();
         assert_eq!(fs::read_to_string(&package).unwrap(), "0.10.0\n");
-        assert!(!folder.join("checkout").exists());
-        assert_eq!(find_or_build(&git, &folder, never).unwrap(), Some(package));
+        assert!(!cache_dir.join("checkout").exists());
+        assert_eq!(find_or_build(&git, &cache_dir, never).unwrap(), Some(package));
     }
 }

@@ -1,5 +1,5 @@
 //! Makes the signed rpm package from the files of the Debian package (`packaging/skep.spec`), and a signed
-//! repository for dnf as a plain folder.
+//! repository for dnf as a plain directory.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -109,7 +109,7 @@ checksum = "bb"
     }
 
     #[test]
-    fn the_parts_of_the_program_are_listed_with_their_checksums() {
+    fn lists_components_with_checksums() {
         let sbom = sbom(&[("rust-std", "1.95.0"), ("zip", "1.0.0+c.2")]).unwrap();
         assert_eq!(sbom["metadata"]["timestamp"], "1970-01-01T00:00:00Z");
         let [library, zip] = &sbom["components"].as_array().unwrap()[..] else {

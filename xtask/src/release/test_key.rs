@@ -17,7 +17,7 @@ use crate::architecture::Architecture;
 pub const SIGNATURE_TIME: i64 = 1_700_000_000;
 const EMAIL: &str = "a@example.org";
 
-/// A new key in a temporary folder. Dropping it stops GnuPG's agent and removes the folder.
+/// A new key in a temporary directory. Dropping it stops GnuPG's agent and removes the directory.
 pub struct TestKey {
     home: TempDir,
 }
@@ -43,7 +43,7 @@ impl TestKey {
         gpg(Some(self.home.path()))
     }
 
-    /// Makes `apt/` and `skep.asc` in `dir`, as in the folder `repository/` of a release.
+    /// Makes `apt/` and `skep.asc` in `dir`, as in the directory `repository/` of a release.
     pub fn publish(&self, package: &Path, dir: &Path) -> Result<()> {
         let key = self.key()?;
         let time = Timestamp::from_second(SIGNATURE_TIME)?;
@@ -62,7 +62,7 @@ impl Drop for TestKey {
     }
 }
 
-/// The folder that [`make_repository`] fills.
+/// The directory that [`make_repository`] fills.
 pub fn repository_dir() -> PathBuf {
     skep_tests::target_dir().join("package/repository")
 }

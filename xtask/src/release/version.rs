@@ -55,8 +55,8 @@ fn version_range(manifest: &str) -> Result<Range<usize>> {
     const KEY: &str = "\nversion = \"";
     let find = || {
         let table = manifest.find("[workspace.package]")?;
-        let begin = table + manifest[table..].split("\n[").next()?.find(KEY)? + KEY.len();
-        Some(begin..begin + manifest[begin..].find('"')?)
+        let start = table + manifest[table..].split("\n[").next()?.find(KEY)? + KEY.len();
+        Some(start..start + manifest[start..].find('"')?)
     };
     find().context("Cargo.toml has no version in [workspace.package]")
 }

@@ -242,7 +242,7 @@ mod tests {
             .flat_map(|package| package["targets"].as_array().unwrap());
         for target in found.filter(|target| target["kind"][0] == "test") {
             let name = target["name"].as_str().unwrap();
-            // `chaos` runs for as long as it is told to, and only by hand.
+            // `chaos` runs for a given duration, and only on request.
             assert!(
                 name == "chaos" || targets(&Layer::all()).contains(&name),
                 "{name} is in no layer"

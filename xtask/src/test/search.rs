@@ -109,7 +109,7 @@ mod tests {
     use super::choose;
 
     #[test]
-    fn a_part_is_chosen_by_its_whole_name() {
+    fn part_is_selected_by_full_name() {
         let listed = "a::search_disks_log: test\nb::search_disks_logs: test\n\n2 tests, 0 benchmarks\n";
         let chosen = |part| choose(listed, "search_disks_", part);
         assert_eq!(chosen(None).unwrap().len(), 2);

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_failure_is_named_with_its_beginning() {
+    fn lists_each_failure_with_its_first_lines() {
         let failure = |name: &str, error: &str| Event::Failed {
             name: name.into(),
             error: error.into(),

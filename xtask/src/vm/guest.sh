@@ -4,9 +4,9 @@ mount -t sysfs sysfs /sys
 mount -t devtmpfs devtmpfs /dev
 mkdir -p /dev/pts /dev/shm /lib/modules
 mount -t devpts devpts /dev/pts
-# The clone may lie in one of the folders that are emptied here.
+# The clone may be in one of the directories that are emptied here.
 mount --bind "$WORKSPACE" /mnt
-for folder in /dev/shm /run /tmp /var/lib; do mount -t tmpfs tmpfs "$folder"; done
+for dir in /dev/shm /run /tmp /var/lib; do mount -t tmpfs tmpfs "$dir"; done
 mkdir -p "$WORKSPACE"
 mount --move /mnt "$WORKSPACE"
 mount -t cgroup2 cgroup2 /sys/fs/cgroup

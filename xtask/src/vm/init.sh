@@ -1,6 +1,6 @@
 #!/busybox sh
 # First process of the guest: the host's files, under a layer that takes what is written. A guest of another architecture has its
-# root in the folder that `skep-root` names, and finds the host's files in /host.
+# root in the directory that `skep-root` names, and finds the host's files in /host.
 /busybox mkdir -p /proc /host /memory /root
 /busybox mount -t proc proc /proc
 for module in /modules/*; do /busybox insmod "$module"; done

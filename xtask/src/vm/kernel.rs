@@ -24,7 +24,7 @@ pub struct Kernel {
     /// Such as `6.1.0-59-cloud-amd64`.
     pub release: String,
     pub architecture: Architecture,
-    /// The folder with the unpacked package.
+    /// The directory with the unpacked package.
     root: PathBuf,
     /// The guest's root file system. With `None`, the guest uses the host's.
     pub rootfs: Option<PathBuf>,
@@ -126,7 +126,7 @@ impl Kernel {
     }
 }
 
-/// Unpacks the package that `newest` depends on into a folder below `dir`, and returns that folder.
+/// Unpacks the package that `newest` depends on into a directory below `dir`, and returns that directory.
 fn download(dir: &Path, newest: &str) -> Result<PathBuf> {
     let depends = output(Command::new("apt-cache").args(["depends", newest]))?;
     let mut packages = depends
@@ -147,7 +147,7 @@ fn download(dir: &Path, newest: &str) -> Result<PathBuf> {
     Ok(root)
 }
 
-/// Unpacks a kernel's package into a folder below `dir`, and returns that folder.
+/// Unpacks a kernel's package into a directory below `dir`, and returns that directory.
 fn unpack(dir: &Path, package: &Path, architecture: Architecture) -> Result<PathBuf> {
     let package_arch = output(
         Command::new("dpkg-deb")

@@ -1,5 +1,5 @@
-//! Unpacks Debian's packages of a foreign architecture into a folder, which becomes the root of the guest of
-//! `cargo xtask vm`.
+//! Unpacks Debian's packages of a foreign architecture into a directory, which becomes the root of the guest
+//! of `cargo xtask vm`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -24,13 +24,13 @@ report() {
 }
 trap report EXIT
 
-answers() { curl -fsS --unix-socket "$1" http://localhost/_ping; }
+responds() { curl -fsS --unix-socket "$1" http://localhost/_ping; }
 
 # dockerd would wait only 15 seconds for a containerd of its own.
 start containerd
 patiently grep 'successfully booted' /tmp/containerd.log
 start dockerd --containerd /run/containerd/containerd.sock
-patiently answers /run/docker.sock
+patiently responds /run/docker.sock
 mkdir -p /tmp/image/bin /tmp/image/www
 cp /bin/busybox /tmp/image/bin/
 echo hello >/tmp/image/www/index.html
@@ -42,7 +42,7 @@ passed "Docker runs on $(uname -mr), with pages of $pages KiB and $btf BTF"
 start "$skep" agent
 agent=$!
 export DOCKER_HOST=unix:///run/skep/docker.sock
-patiently answers /run/skep/docker.sock
+patiently responds /run/skep/docker.sock
 
 ip netns add client
 ip link add eth0 type veth peer name eth0 netns client

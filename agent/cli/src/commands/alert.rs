@@ -75,7 +75,10 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
                 "" => String::new(),
                 text => format!(": {text}"),
             };
-            say!("{server} took the message and answered {}{text}", response.status);
+            say!(
+                "{server} accepted the message and returned {}{text}",
+                response.status
+            );
             Ok(())
         }
         AlertCommand::Ls(output) => ls(output.output).await,
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_sent_says_why() {
+    fn status_shows_delivery_error() {
         let row = AlertRow {
             check: "node-down".into(),
             severity: Severity::Warning,
@@ -188,7 +191,7 @@ mod tests {
         let response = AlertStatus {
             server: Some("hooks.example.com".into()),
             after: 120,
-            error: "it answered 404".into(),
+            error: "it returned 404".into(),
             next: Some("10:00".into()),
             faults: vec![row],
         };
@@ -197,7 +200,7 @@ mod tests {
             "n3 is down",
             "just now",
             "for 120 s",
-            "it answered 404. The next try",
+            "it returned 404. The next try",
         ] {
             assert!(text.contains(part), "{text}");
         }

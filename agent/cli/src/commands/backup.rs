@@ -22,10 +22,10 @@ const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The file to write, such as swarm.backup. With --keep: the folder for the backups
+    /// The file to write, such as swarm.backup. With --keep: the directory for the backups
     #[arg(required_unless_present = "show_key")]
     file: Option<PathBuf>,
-    /// Write a new file into the folder, and keep only the newest COUNT backups there
+    /// Write a new file into the directory, and keep only the newest COUNT backups there
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Write no backup, but print the key that opens the backups of this swarm
@@ -60,8 +60,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     };
     if is_new {
         say!(
-            "This key opens all backups of this swarm:\n\n    {key}\n\nKeep it outside of the swarm, for example in a password manager. \
-             Nobody can restore a backup without it.\n`skep backup --show-key` prints it again, as long as the swarm lives.\n"
+            "This key decrypts all backups of this swarm:\n\n    {key}\n\nKeep it outside of the swarm, for example in a password manager. \
+             A backup cannot be restored without it.\n`skep backup --show-key` prints it again, as long as the swarm exists.\n"
         );
     }
     let bytes = skep_client::post_long_running("/skep/backup", Bytes::new()).await?;
@@ -101,8 +101,8 @@ pub fn summary(backup: &Backup) -> String {
 }
 
 fn path_in(dir: &Path, now: Timestamp) -> anyhow::Result<PathBuf> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.with_context(|| format!("make the folder {}", dir.display()))?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("create the directory {}", dir.display()))?;
     Ok(dir.join(now.strftime(FILE_NAME_FORMAT).to_string()))
 }
 
@@ -135,7 +135,7 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     };
     ensure!(
         !found.is_dir(),
-        "it is a folder: name a file, or add --keep COUNT"
+        "it is a directory: name a file, or add --keep COUNT"
     );
     ensure!(found.is_file(), "it is no regular file");
     let mut start = Vec::new();
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_word_is_no_destination() {
+    fn bare_word_is_rejected_as_path() {
         let check = |name| check_file_name(Path::new(name));
         assert!(check("ls").is_err());
         assert!(check("./ls").is_ok() && check("swarm.backup").is_ok());
     }
 
     #[test]
-    fn nothing_but_a_backup_is_replaced() {
+    fn only_backup_files_are_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         write(&path, b"skep backup 1").unwrap();

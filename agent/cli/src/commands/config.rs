@@ -62,7 +62,7 @@ fn changes(current: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
 fn print(report: &Report) {
     if report.agent_error.is_some() && !report.settings.is_empty() {
         say!(
-            "The agent does not answer. It would start with these settings, unless its systemd unit has options or variables:\n"
+            "The agent does not respond. It would start with these settings, unless its systemd unit has options or variables:\n"
         );
     }
     if !report.settings.is_empty() {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_changes_what_only_the_file_decides() {
+    fn pending_changes_exclude_overridden_settings() {
         let now = [
             setting("log", "info", Source::Default),
             setting("attach", "auto", Source::Option("--attach".into())),

@@ -125,11 +125,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_that_is_wrong_says_so() {
-        let answer = json!({"reads_swarm_cronjob": true, "services": [
+    fn invalid_schedule_shows_error() {
+        let response = json!({"reads_swarm_cronjob": true, "services": [
             {"service": "dump", "schedule": "x", "timezone": "UTC", "next": null, "last": null, "error": "label y=x: no"},
         ]});
-        let shown = format_services(&from_json(answer));
+        let shown = format_services(&from_json(response));
         assert!(
             shown.contains("never: label y=x: no") && shown.contains("none yet"),
             "{shown}"
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn times_without_a_run_are_one_line() {
+    fn skipped_runs_are_merged_into_one_line() {
         let shown = format_history(&from_json::<Vec<_>>(json!([
             {"time": "12:05", "first": "12:01", "by_hand": false, "state": "skipped", "started": null, "ended": null, "text": ""},
         ])));

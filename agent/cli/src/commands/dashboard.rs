@@ -117,7 +117,7 @@ fn hints(link: &UiLink, options: &LinkOptions) -> String {
     };
     let certificate = match &link.fingerprint {
         Some(fingerprint) => format!(
-            "\nThe browser will say that it does not know the certificate. Accept it if its SHA-256 fingerprint is\n{fingerprint}"
+            "\nThe browser will warn about an unknown certificate. Accept it if its SHA-256 fingerprint is\n{fingerprint}"
         ),
         None => "The page has a certificate of the gateway.".to_string(),
     };
@@ -135,22 +135,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_local_page_comes_with_its_tunnel() {
-        let asked = LinkOptions {
+    fn local_link_shows_ssh_tunnel_hint() {
+        let options = LinkOptions {
             time: "8h".to_string(),
             allow_changes: false,
         };
         let link = |is_local| json!({"listen": "127.0.0.1:2378", "node": "192.0.2.1", "is_local": is_local, "fingerprint": "AB:CD"});
-        let shown = hints(&from_json(link(true)), &asked);
+        let shown = hints(&from_json(link(true)), &options);
         assert!(
             shown.contains("\n    ssh -N -L 2378:127.0.0.1:2378 192.0.2.1\n"),
             "{shown}"
         );
         assert!(shown.contains("for 8h. It is for reading only.") && shown.ends_with("\nAB:CD"));
-        assert!(!hints(&from_json(link(false)), &asked).contains("ssh"));
+        assert!(!hints(&from_json(link(false)), &options).contains("ssh"));
         let known = hints(
             &from_json(json!({"fingerprint": null, "is_local": false})),
-            &asked,
+            &options,
         );
         assert!(!known.contains("fingerprint"), "{known}");
     }

@@ -51,7 +51,7 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
             .print(&skep_client::get(ENDPOINT).await?, format_zones),
         ZoneCommand::Rm { name } => {
             let ZoneRemoved { zone } = skep_client::delete(&format!("{ENDPOINT}/{}", escape(&name))).await?;
-            say!("the swarm no longer answers for {zone}");
+            say!("the swarm no longer serves {zone}");
             Ok(())
         }
     }
@@ -60,7 +60,7 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
 async fn add(name: String) -> anyhow::Result<()> {
     let ZoneAdded { zone, not_asked } = skep_client::post(ENDPOINT, &AddZone { name }).await?;
     for node in not_asked {
-        say!("not asked whether its port 53 is free: {node}");
+        say!("could not check whether port 53 is free on: {node}");
     }
     let mut last = ZoneList::default();
     let served = async {
@@ -75,11 +75,11 @@ async fn add(name: String) -> anyhow::Result<()> {
     match timeout(PROPAGATION_TIMEOUT, served).await {
         Ok(served) => served?,
         Err(_) => bail!(
-            "the swarm has zone {zone}, but not every node answers yet:\n{}",
+            "the swarm has zone {zone}, but not every node serves it yet:\n{}",
             format_zones(&last)
         ),
     }
-    say!("every node answers for {zone}. Next, have your name server forward it: see docs/guides/dns.md");
+    say!("every node serves {zone}. Next, have your name server forward it: see docs/guides/dns.md");
     Ok(())
 }
 
@@ -89,9 +89,9 @@ fn is_serving(node: &ZoneServer) -> bool {
 
 fn format_zones(response: &ZoneList) -> String {
     if response.zones.is_empty() {
-        return "the swarm answers for no zone: 'skep dns zone add' changes that".to_string();
+        return "the swarm has no DNS zones: add one with 'skep dns zone add'".to_string();
     }
-    let mut nodes = table(&["NODE", "ANSWERS ON", "PROBLEMS"]);
+    let mut nodes = table(&["NODE", "LISTENS ON", "PROBLEMS"]);
     for node in &response.nodes {
         let addresses: Vec<String> = node.addresses.iter().map(ToString::to_string).collect();
         nodes.add_row([&node.node, &addresses.join("\n"), &node.problems.join("\n")]);
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_cannot_answer_says_why() {
+    fn zone_list_shows_node_errors() {
         let response: ZoneList = from_json(json!({"zones": ["swarm.lan"], "nodes": [
             {"node": "n1", "addresses": ["192.0.2.1"], "problems": []},
             {"node": "n2", "addresses": [], "problems": ["port 53 is taken"]},

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_stands_under_its_node() {
+    fn reasons_are_grouped_by_node() {
         let reason = json!({"text": "it is drained", "remedy": "docker node update"});
         let response =
             json!([{"text": "web.1 waits:", "remedy": "", "nodes": [{"node": "n1", "reasons": [reason]}]}]);

@@ -158,7 +158,7 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
             MOVE_TIMEOUT.as_secs(),
             match active_node {
                 Some(other) => format!("{other} still holds it"),
-                None => "nobody holds it".to_string(),
+                None => "no active node".to_string(),
             }
         ),
     }
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_is_found_by_address() {
+    fn active_node_is_found_by_address() {
         let page =
             json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
         let page: Vec<AddressStatus> = from_json(page);

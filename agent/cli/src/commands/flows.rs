@@ -172,7 +172,7 @@ fn endpoint_name(end: &FlowEnd, with_port: bool) -> String {
 fn verdict_text(flow: &Flow) -> String {
     match Verdict::from_flow(flow) {
         Verdict::Forwarded => FORWARDED.to_string(),
-        Verdict::Refused => "refused: nobody listens on this port".to_string(),
+        Verdict::Refused => "refused: nothing listens on this port".to_string(),
         Verdict::Audited => format!("audited: {} would refuse it", flow.rule),
         Verdict::Dropped if !flow.rule.is_empty() => format!("dropped: not allowed by {}", flow.rule),
         Verdict::Dropped => {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn options_choose() {
+    fn options_filter_flows() {
         let options = |service: &str, verdict| Options {
             follow: false,
             suggest: false,
@@ -307,12 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn verdicts_say_why() {
+    fn verdict_text_includes_reason() {
         let refused = Flow {
             refused: true,
             ..flow(1, "")
         };
-        assert!(verdict_text(&refused).contains("nobody listens"));
+        assert!(verdict_text(&refused).contains("nothing listens"));
         assert_eq!(
             verdict_text(&flow(1, "NoBackend")),
             "dropped: service has no running task"

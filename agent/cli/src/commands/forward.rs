@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_one_or_two() {
+    fn parses_port_mappings() {
         let both = |here, there| {
             Ok(PortMapping {
                 local: here,

@@ -314,7 +314,7 @@ async fn wait_until_running() -> anyhow::Result<()> {
         }
         if began.elapsed() > START_TIMEOUT {
             let seconds = START_TIMEOUT.as_secs();
-            bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' says more");
+            bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' shows details");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_stays() {
+    fn omitted_options_keep_their_values() {
         let first = apply_options(
             default_spec(),
             &options(),

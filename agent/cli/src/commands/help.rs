@@ -1,5 +1,5 @@
 //! Groups the commands in `skep --help`, and gives each command its examples. Also suggests the `docker`
-//! command if the user asks `skep` for something that only `docker` does.
+//! command if the user runs a `skep` command that only `docker` has.
 
 use clap::Command;
 

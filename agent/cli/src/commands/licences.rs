@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_of_every_kind_are_there() {
+    fn lists_all_kinds_of_components() {
         let parts: Vec<Component> = COMPONENTS.lines().filter_map(parse_component).collect();
         assert_eq!(parts.len(), COMPONENTS.lines().count());
         let licence = |name: &str| {

@@ -21,12 +21,12 @@ const SHELLS: [(Shell, &str); 3] = [
 /// Fails if a file cannot be written.
 pub fn run(command: &Command, share: &Path) -> anyhow::Result<()> {
     let pages = share.join("man/man1");
-    fs::create_dir_all(&pages).with_context(|| format!("make {}", pages.display()))?;
+    fs::create_dir_all(&pages).with_context(|| format!("create {}", pages.display()))?;
     clap_mangen::generate_to(command.clone(), &pages).context("write the man pages")?;
     for (shell, file) in SHELLS {
         let file = share.join(file);
-        let dir = file.parent().context("a completion has a folder")?;
-        fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        let dir = file.parent().context("a completion has a directory")?;
+        fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let written = generate_to(shell, &mut without_hidden(command), "skep", dir)?;
         fs::rename(written, file)?;
     }
@@ -60,10 +60,10 @@ mod tests {
 
     #[test]
     fn hidden_commands_are_not_offered() {
-        let folder = tempfile::tempdir().unwrap();
-        run(&crate::commands::command(), folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        run(&crate::commands::command(), dir.path()).unwrap();
         for (_, file) in SHELLS {
-            let text = fs::read_to_string(folder.path().join(file)).unwrap();
+            let text = fs::read_to_string(dir.path().join(file)).unwrap();
             assert!(text.contains("doctor"), "{file}");
             assert!(
                 !text.contains("relay") && !text.contains("newest-level"),

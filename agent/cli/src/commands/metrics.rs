@@ -65,7 +65,7 @@ async fn configure(listen: Option<String>, allow: Option<String>) -> anyhow::Res
     };
     match tokio::time::timeout(PROPAGATION_TIMEOUT, applied).await {
         Ok(applied) => applied,
-        Err(_) => bail!("the swarm knows it, but this node has not heard of it yet: see skep status"),
+        Err(_) => bail!("the swarm knows it, but this node has not received it yet: see skep status"),
     }
 }
 
@@ -109,13 +109,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_where_the_metrics_are() {
+    fn status_shows_metrics_endpoints() {
         assert!(format_status(Some(&from_json(json!({"listen": null})))).contains("skep metrics on"));
-        let answer = json!({
+        let response = json!({
             "listen": "0.0.0.0:7946", "address": "192.0.2.1", "is_manager": false, "allowed": ["10.0.0.0/8"],
             "error": "the port is taken",
         });
-        let text = format_status(Some(&from_json(answer)));
+        let text = format_status(Some(&from_json(response)));
         assert!(text.contains("http://192.0.2.1:7946/metrics\n"), "{text}");
         assert!(
             !text.contains("/metrics/swarm") && text.ends_with("the port is taken"),

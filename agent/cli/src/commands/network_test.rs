@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
-    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones,
+    /// Test the network between all nodes, and report what does not work: overlay networks, encrypted ones,
     /// names, virtual IPs, published ports, client addresses and egress. Takes up to a minute, on a manager
     Network {
         /// Also connect from every node's container to this TCP server, such as example.com:443
@@ -339,9 +339,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_read_in_pieces() {
-        let piece = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
-        let log = [piece("{\"a\""), piece(":1}\nb"), vec![1, 0]].concat();
+    fn log_lines_span_frames() {
+        let frame = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
+        let log = [frame("{\"a\""), frame(":1}\nb"), vec![1, 0]].concat();
         assert_eq!(log_lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
         assert_eq!(log_lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
     }

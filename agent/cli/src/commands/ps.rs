@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_that_commands_take() {
+    fn prints_short_ids_and_names() {
         let row = json!({"id": "0123456789abcdef", "name": "web.1.xyz", "node": "n2", "state": "running",
             "since": "2026-12-22T22:00:00Z", "image": "nginx:1"});
         let shown = table(from_json(json!([row])));

@@ -40,7 +40,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let key = read_key(options.key_file.as_deref())?;
     let backup = Backup::open(&file, &key, feature_level::LATEST).with_context(|| name.clone())?;
     if options.check {
-        say!("{name} is whole, and the key opens it: {}", summary(&backup));
+        say!("{name} is intact, and the key decrypts it: {}", summary(&backup));
         return Ok(());
     }
     let address = send(file, &key, options.addresses.into()).await?;
@@ -58,7 +58,7 @@ pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Resul
     };
     let response = post_long_running("/skep/reconnect", serde_json::to_vec(&request)?.into()).await?;
     say!(
-        "The manager at {} answers, and knows this node. `skep status` shows when the swarm works again.",
+        "The manager at {} is reachable and knows this node. `skep status` shows when the swarm works again.",
         decode::<String>(&response)?
     );
     Ok(())

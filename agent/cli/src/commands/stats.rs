@@ -1,5 +1,5 @@
 //! `skep stats`: shows CPU, memory and traffic of the tasks on all nodes, as `docker stats` does for one
-//! node. Sets the refresh interval. `control/model/src/stats.rs` defines the figures.
+//! node. Sets the refresh interval. `control/model/src/stats.rs` defines the metrics.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -16,7 +16,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Print the figures once, and exit
+    /// Print the statistics once, and exit
     #[arg(long)]
     no_stream: bool,
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_is_what_was_used_since_the_last_look() {
+    fn cpu_is_delta_since_last_sample() {
         let containers = json!([{"name": "web.1.id", "node": "n1"}, {"name": "web.2.other", "node": "n2"}]);
         let rows = rows(
             &from_json::<Vec<_>>(containers),

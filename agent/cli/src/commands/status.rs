@@ -133,7 +133,7 @@ fn summary_rows(status: &Status) -> Vec<String> {
         let leads = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
         facts.add_row([
             "managers",
-            &format!("{}{leads}", ratio(overview.managers, "answer")),
+            &format!("{}{leads}", ratio(overview.managers, "reachable")),
         ]);
         facts.add_row(["nodes", &ratio(overview.nodes, "ready")]);
         facts.add_row(["services", &ratio(overview.services, "complete")]);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_swarm_is_a_word_and_some_facts() {
+    fn healthy_swarm_prints_short_summary() {
         let shown = format_summary(&response(&[]), MAX_LINES);
         let lines: Vec<String> = shown
             .lines()
@@ -230,7 +230,7 @@ mod tests {
             "healthy",
             "",
             "this node n1, manager, 192.0.2.1",
-            "managers 3 of 3 answer, n2 leads",
+            "managers 3 of 3 reachable, n2 leads",
             "nodes 100 of 100 ready",
             "services 100 of 100 complete",
             "tasks 100 of 100 running",
@@ -240,26 +240,26 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_wrong_fits_a_screen() {
+    fn summary_fits_one_screen() {
         let long = "the reason is long ".repeat(9);
         let findings: Vec<Finding> = (0..50)
             .map(|n| Finding::error("service", format!("service {n}: {long}"), "docker service ps"))
             .collect();
-        let answer = response(&findings);
-        let shown = format_summary(&answer, MAX_LINES);
+        let status = response(&findings);
+        let shown = format_summary(&status, MAX_LINES);
         assert!(shown.starts_with("failing: service 0: the reason"), "{shown}");
         assert!(shown.contains("\nand 47 more: skep status --all\n"), "{shown}");
         assert!(
             shown.lines().map(wrapped_rows).sum::<usize>() <= MAX_LINES,
             "{shown}"
         );
-        let all = format_summary(&answer, usize::MAX);
+        let all = format_summary(&status, usize::MAX);
         assert!(all.contains("also: service 49"), "{all}");
-        assert!(details(&answer).lines().count() > 100);
+        assert!(details(&status).lines().count() > 100);
     }
 
     #[test]
-    fn a_node_without_a_swarm_is_told_how_to_begin() {
+    fn node_without_swarm_shows_setup_hint() {
         let response =
             from_json(json!({"findings": [], "health": "healthy", "swarm": {"state": "inactive"}}));
         let shown = format_summary(&response, MAX_LINES);

@@ -26,7 +26,7 @@ pub enum SwarmCommand {
         #[arg(long, requires = "which")]
         allow_public: bool,
     },
-    /// Tell this node where a manager is now, after addresses have changed or a backup was restored
+    /// Set a manager's new address on this node, after addresses have changed or a backup was restored
     Reconnect {
         /// The manager's address, with its port if that is not 2377
         manager: String,
@@ -44,7 +44,7 @@ pub enum SwarmCommand {
 pub enum EncryptionMode {
     /// Every network, and the routing mesh
     Always,
-    /// Networks made with --opt encrypted
+    /// Networks created with --opt encrypted
     Asked,
 }
 
@@ -92,7 +92,9 @@ async fn encrypt(which: Option<EncryptionMode>, allow_public: bool) -> anyhow::R
 /// No key is in use, or other nodes do not adopt the new one.
 pub async fn rekey() -> anyhow::Result<()> {
     skep_client::post_empty::<IgnoredAny>("/skep/net/rekey").await?;
-    say_error!("new keys are made; the old ones go when every node uses the new ones, in about ten seconds");
+    say_error!(
+        "new keys were generated; the old ones are removed when every node uses the new ones, in about ten seconds"
+    );
     let replaced = async {
         while skep_client::get::<Tunnel>("/skep/net/tunnel").await?.keys.len() > 1 {
             tokio::time::sleep(POLL_INTERVAL).await;

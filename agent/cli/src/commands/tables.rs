@@ -62,7 +62,7 @@ pub fn encryption(response: &Encryption) -> String {
     if response.always {
         return "every network is encrypted, and so is the routing mesh".to_string();
     }
-    let rule = "networks are encrypted if they were made with --opt encrypted";
+    let rule = "networks are encrypted if they were created with --opt encrypted";
     match response.plain.as_slice() {
         [] => rule.to_string(),
         plain => format!("{rule}\nnot encrypted: {}", plain.join(", ")),
@@ -95,7 +95,7 @@ pub fn settings(settings: &[Setting]) -> String {
 /// Formats each floating IP with its active node.
 pub fn ingress(addresses: &[AddressStatus]) -> String {
     let has_provider = addresses.iter().any(|row| row.provider.is_some());
-    let mut header = vec!["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
+    let mut header = vec!["ADDRESS", "ACTIVE NODE", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
     header.extend(has_provider.then_some("PROVIDER"));
     let rows = addresses.iter().map(|row| {
         let mut cells = vec![
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drops_are_a_table_or_a_sentence() {
+    fn formats_drops() {
         assert_eq!(drops(&from_json(json!({"drops": []}))), "no packet was dropped");
         let row = json!({"reason": "Land", "packets": 3, "meaning": "packet from an address to itself"});
         assert!(drops(&from_json(json!({"drops": [row]}))).contains("address to itself"));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_shows_whom_it_leads_to() {
+    fn tunnel_shows_its_peer() {
         let peer = json!({"hostname": "n2", "address": "192.0.2.2", "tunnel": "240.0.0.2"});
         let shown = tunnel(&from_json(
             json!({"up": true, "error": null, "keys": ["AAAA="], "peers": [peer]}),
@@ -237,9 +237,9 @@ mod tests {
 
     #[test]
     fn flow_tables_show_their_limits() {
-        let answer =
+        let response =
             json!({"tables": [{"table": "established", "used": 7, "limit": 131_072, "bytes": 22_020_096}]});
-        let shown = flows(&from_json(answer));
+        let shown = flows(&from_json(response));
         assert!(
             shown.contains("established") && shown.contains("131072"),
             "{shown}"
@@ -251,22 +251,22 @@ mod tests {
     }
 
     #[test]
-    fn floating_ips_are_told_with_who_holds_them() {
+    fn floating_ips_show_active_node() {
         let held = json!([
             {"address": "192.0.2.9", "holder": "n2", "since": "2026-11-24T13:20:07Z", "reason": "lease of n1 ended",
              "previous": "n1", "owners": ["n2", "n3"]},
             {"address": "192.0.2.10", "holder": null, "since": null, "reason": null, "owners": []},
         ]);
         let lines: Vec<String> = ingress(&from_json::<Vec<_>>(held)).lines().map(words).collect();
-        assert_eq!(lines[0], "ADDRESS HOLDER SINCE REASON PREVIOUS OWNERS");
+        assert_eq!(lines[0], "ADDRESS ACTIVE NODE SINCE REASON PREVIOUS OWNERS");
         assert_eq!(
             lines[1],
             "192.0.2.9 n2 2026-11-24T13:20:07Z lease of n1 ended n1 n2, n3"
         );
         assert_eq!(lines[2], "192.0.2.10 nobody - nobody");
-        let asked = json!([{"address": "192.0.2.9/24", "interface": "eth1", "constraints": ["node.role==worker"],
+        let requested = json!([{"address": "192.0.2.9/24", "interface": "eth1", "constraints": ["node.role==worker"],
             "services": [], "owners": ["n1"]}]);
-        let lines: Vec<String> = floating_ips(&from_json::<Vec<_>>(asked))
+        let lines: Vec<String> = floating_ips(&from_json::<Vec<_>>(requested))
             .lines()
             .map(words)
             .collect();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_connect_is_told_for_services_with_a_label() {
+    fn shows_allow_lists_of_labeled_services() {
         let shown = allowed(&from_json(
             json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}),
         ));

@@ -220,7 +220,7 @@ fn the_commands_in_the_manual_and_the_examples_parse() {
 }
 
 #[test]
-fn dockers_commands_are_named() {
+fn suggests_docker_commands() {
     for (line, expected) in [
         ("init --advertise-addr eth0", Some("docker swarm init")),
         ("swarm join", Some("docker swarm join")),

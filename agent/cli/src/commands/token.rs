@@ -85,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_can_be_copied() {
-        let made = json!({"id": "t", "token": "SWMTKN-1-a-b", "address": "192.0.2.1:2377"});
+    fn join_command_can_be_copied() {
+        let created = json!({"id": "t", "token": "SWMTKN-1-a-b", "address": "192.0.2.1:2377"});
         assert!(
-            instructions("worker", &from_json(made))
+            instructions("worker", &from_json(created))
                 .contains("\n    docker swarm join --token SWMTKN-1-a-b 192.0.2.1:2377\n")
         );
     }

@@ -58,16 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_holds_a_level_back_is_named() {
-        let answer = |common: u32, second: u32| {
+    fn status_lists_nodes_blocking_upgrade() {
+        let response = |common: u32, second: u32| {
             from_json(
                 json!({"level": 1, "common": common, "due": "2026-12-29T00:00:00Z", "nodes": [
                     {"node": "n1", "knows": 2}, {"node": "n2", "knows": second},
                 ]}),
             )
         };
-        assert!(format_status(&answer(1, 1)).ends_with("on: n2"));
-        assert!(format_status(&answer(2, 2)).contains("every node knows level 2"));
+        assert!(format_status(&response(1, 1)).ends_with("on: n2"));
+        assert!(format_status(&response(2, 2)).contains("every node knows level 2"));
         let same = json!({"level": 1, "common": 1, "nodes": [{"node": "n1", "knows": 1}]});
         assert!(format_status(&from_json(same)).ends_with("the newest that its nodes know"));
     }

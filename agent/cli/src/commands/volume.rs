@@ -30,8 +30,8 @@ use super::tables::{join_or, render_table};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes of all nodes: their sizes, their services, the age of their copies and backups, and
-    /// why they have none or cannot be moved
+    /// List the volumes of all nodes: their sizes, their services, the age of their standby copies and
+    /// backups, and why they have none or cannot be moved
     Ls(Output),
     /// Describe a volume as Docker does, on each node that has one of this name
     Inspect { volume: String },
@@ -56,17 +56,17 @@ pub enum VolumeCommand {
         #[arg(long, conflicts_with = "volume")]
         all: bool,
     },
-    /// Choose the data for a volume whose tasks wait: that of a node, the copy, a backup, or none
+    /// Choose the data for a volume whose tasks wait: that of a node, the standby copy, a backup, or none
     Choose(choose::ChooseOptions),
     /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No
     /// data is removed
     Forget { volume: String },
-    /// Keep a copy of each volume on another node, or show the copies
+    /// Replicate each volume to a standby node, or show the replication status
     Replication(replication::ReplicationOptions),
-    /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest
-    /// writes are lost
+    /// Start the tasks of a node that is down on the standby nodes of their volumes. The newest writes are
+    /// lost
     Failover(replication::FailoverOptions),
-    /// Get the data out of a copy that this host has, when its swarm is lost
+    /// Extract the data from a standby copy on this host, when its swarm is lost
     Unpack(unpack::UnpackOptions),
     /// Set or show where backups go. From then on, the volumes of all services are saved on a schedule
     Repository(repository::RepositoryOptions),
@@ -79,7 +79,7 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "FILE", conflicts_with = "new")]
         password_file: Option<PathBuf>,
     },
-    /// Make a backup of a volume now, together with the other volumes of its tasks
+    /// Back up a volume now, together with the other volumes of its tasks
     Backup(backups::VolumeSelector),
     /// List the backups in the repository
     Backups {
@@ -87,7 +87,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Replace a volume's data with a backup or an earlier copy, and restart its tasks. The present data is
+    /// Replace a volume's data with a backup or a recovery point, and restart its tasks. The current data is
     /// kept under a new name
     Restore {
         #[command(flatten)]
@@ -97,7 +97,7 @@ pub enum VolumeCommand {
         /// Restore only this volume, and not the other volumes of its tasks
         #[arg(long)]
         only: bool,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -201,7 +201,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Forget { volume } => {
             let path = format!("/skep/volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
             let VolumeRemoved { node } = skep_client::delete(&path).await?;
-            say!("new services no longer look for {volume} on {node}");
+            say!("new services no longer expect {volume} on {node}");
         }
     }
     Ok(())
@@ -225,7 +225,7 @@ fn notes(row: &VolumeInfo) -> Vec<String> {
 
 fn replication_note(info: &ReplicationInfo) -> Option<String> {
     match info {
-        ReplicationInfo::NoStandby { trouble } => Some(format!("no copy: {trouble}")),
+        ReplicationInfo::NoStandby { trouble } => Some(format!("no standby: {trouble}")),
         ReplicationInfo::Standby {
             at,
             every,
@@ -233,7 +233,7 @@ fn replication_note(info: &ReplicationInfo) -> Option<String> {
             trouble,
             ..
         } => match trouble {
-            Some(trouble) if at.is_none() => Some(format!("no copy: {trouble}")),
+            Some(trouble) if at.is_none() => Some(format!("no standby: {trouble}")),
             Some(trouble) => Some(trouble.clone()),
             None => replication::lag_note(*every, *real_interval),
         },
@@ -261,12 +261,12 @@ fn table(response: VolumeList) -> String {
         ]
     });
     let header = [
-        "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "COPY", "BACKUP", "NOTE",
+        "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "STANDBY", "BACKUP", "NOTE",
     ];
     let rendered = render_table(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
     match response.silent.as_slice() {
         [] => rendered,
-        silent => format!("{rendered}\n\nno answer from {}", silent.join(", ")),
+        silent => format!("{rendered}\n\nno response from {}", silent.join(", ")),
     }
 }
 
@@ -278,11 +278,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_uses_a_volume_and_who_is_silent() {
+    fn table_shows_services_and_unreachable_nodes() {
         let volume = json!({"node": "n1", "name": "data", "driver": "local", "created": "2026", "services": ["db", "web"]});
         let shown = table(from_json(json!({"volumes": [volume], "silent": ["n3"]})));
         assert!(
-            shown.contains("db, web") && shown.ends_with("no answer from n3"),
+            shown.contains("db, web") && shown.ends_with("no response from n3"),
             "{shown}"
         );
         assert_eq!(

@@ -5,7 +5,7 @@ use skep_model::{Platform, ServiceSpec};
 
 use super::stack::IMAGE_LABEL;
 
-/// When the registry is asked, as in `docker stack deploy --resolve-image`.
+/// When to query the registry, as in `docker stack deploy --resolve-image`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ResolveImage {
     Always,

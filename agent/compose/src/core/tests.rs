@@ -166,7 +166,7 @@ fn a_port_on_one_address_is_refused() {
 }
 
 #[test]
-fn a_tcp_router_gets_its_ports_line() {
+fn tcp_router_gets_ports_hint() {
     let web = json!({"labels": {"traefik.tcp.services.db.loadbalancer.server.port": "5432"}});
     let (_, report) = run(&json!({"web": web}), &swarm(), false);
     assert!(report.warnings[0].ends_with(r#"ports: ["5432:5432/tcp"]"#));

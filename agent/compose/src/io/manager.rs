@@ -41,7 +41,7 @@ struct Accepted {
     warnings: Option<Vec<String>>,
 }
 
-/// Reads the swarm. If the project has volumes, every node is asked for its volumes.
+/// Reads the swarm. If the project has volumes, queries every node for its volumes.
 pub async fn read_swarm(project: &Project) -> anyhow::Result<Swarm> {
     let mut swarm = Swarm {
         services: services(&project.name).await?,
@@ -114,7 +114,7 @@ pub async fn check(stack: &Stack, removed: &[&Service]) -> anyhow::Result<Vec<St
     post("/skep/stack/check", &request).await
 }
 
-/// Asks the image's registry for its digest, through the manager's Engine.
+/// Queries the image's registry for its digest, through the manager's Engine.
 pub async fn distribution(image: &str, login: Option<&str>) -> anyhow::Result<Distribution> {
     with_registry_auth(&format!("/distribution/{image}/json"), None::<&()>, login).await
 }

@@ -1,9 +1,9 @@
-//! Says an event of Docker's API in words. Pure.
+//! Formats events of Docker's API as text. Pure functions.
 
 import { imageName } from "./words.js";
 
-/** By the attribute that has changed: what follows the object's name. */
-const SAID = {
+/** For each changed attribute, formats the text after the object's name. */
+const FORMATTERS = {
   replicas: (now, old) => `was scaled from ${old} to ${now} tasks`,
   image: (now) => `has the image ${imageName(now)}`,
   updatestate: (now) =>
@@ -20,22 +20,22 @@ const SAID = {
   state: (now) => `is ${now}`,
   run: (now) => ({ running: "runs by its schedule", complete: "has ended its run", failed: "failed in its run" })[now],
 };
-const BAD = /^(down|paused|rollback_.*|failed)$/;
+const BAD_STATES = /^(down|paused|rollback_.*|failed)$/;
 
-/** Nodes report many things about themselves that nobody has to know. */
-export const isWorthTelling = (event) =>
+/** Skips node updates that change no tracked attribute. */
+export const isRelevant = (event) =>
   event.Type !== "node" || event.Action !== "update" || Object.keys(event.Actor.Attributes).some((name) => name.endsWith(".new"));
 
-/** `text` follows the object's name. `isBad`: somebody should look at it. */
+/** `text` follows the object's name. `isBad` means that the event needs attention. */
 export function eventText(event) {
   if (event.Action === "create") return { text: event.Type === "node" ? "joined" : "was created", isBad: false };
   if (event.Action === "remove") return { text: "was removed", isBad: false };
   const attributes = event.Actor.Attributes;
-  const changes = Object.keys(SAID).flatMap((field) => {
+  const changes = Object.keys(FORMATTERS).flatMap((field) => {
     const now = attributes[`${field}.new`];
     if (!now) return [];
-    return [SAID[field](now, attributes[`${field}.old`] || "0") || `has the ${field} ${now}`];
+    return [FORMATTERS[field](now, attributes[`${field}.old`] || "0") || `has the ${field} ${now}`];
   });
-  const isBad = ["state", "updatestate", "run"].some((field) => BAD.test(attributes[`${field}.new`] || ""));
+  const isBad = ["state", "updatestate", "run"].some((field) => BAD_STATES.test(attributes[`${field}.new`] || ""));
   return { text: changes.join(", ") || "was changed", isBad };
 }

@@ -1,19 +1,19 @@
-//! Reads the log of a service as Docker sends it: frames of a head of 8 bytes and one line, which begins with its time and the task it is
-//! of. Pure functions.
+//! Parses Docker's log stream. Each frame has an 8-byte header and one line, which starts with its time and
+//! task. Pure functions.
 
-const HEAD = 8;
-/** What a program says to a terminal: colours and motions. */
+const HEADER_SIZE = 8;
+/** Terminal escape sequences for colours and cursor movement. */
 // eslint-disable-next-line no-control-regex
 const ESCAPES = /\u001b\[[0-9;?]*[A-Za-z]|\u001b[()][A-B0-2]|\r/g;
 
-/** Takes pieces of the stream as they come, and answers the lines that are complete. `isFramed`: not so for tasks with a terminal. */
+/** Returns a function that takes chunks and returns complete lines. Tasks with a TTY are not framed. */
 export function reader(isFramed) {
   let rest = new Uint8Array(0);
   const decoder = new TextDecoder();
-  return (piece) => {
-    const bytes = new Uint8Array(rest.length + piece.length);
+  return (chunk) => {
+    const bytes = new Uint8Array(rest.length + chunk.length);
     bytes.set(rest);
-    bytes.set(piece, rest.length);
+    bytes.set(chunk, rest.length);
     const [lines, end] = isFramed ? frames(bytes, decoder) : texts(bytes, decoder);
     rest = bytes.slice(end);
     return lines.map(line);
@@ -24,10 +24,10 @@ function frames(bytes, decoder) {
   const view = new DataView(bytes.buffer);
   const lines = [];
   let at = 0;
-  while (at + HEAD <= bytes.length) {
-    const end = at + HEAD + view.getUint32(at + 4);
+  while (at + HEADER_SIZE <= bytes.length) {
+    const end = at + HEADER_SIZE + view.getUint32(at + 4);
     if (end > bytes.length) break;
-    lines.push([bytes[at], decoder.decode(bytes.subarray(at + HEAD, end))]);
+    lines.push([bytes[at], decoder.decode(bytes.subarray(at + HEADER_SIZE, end))]);
     at = end;
   }
   return [lines, at];

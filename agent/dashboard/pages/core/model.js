@@ -1,24 +1,25 @@
-//! What the page shows of the swarm: services and nodes in their order, and one cell for each task that counts now. Pure functions.
+//! Derives the view model: sorted services and nodes, and one cell for each current task. Pure functions.
 
 import { compare } from "./words.js";
 
-/** Of services. */
-const COLOURS = 9;
-/** A failure is shown beside the task that replaced it for so long. */
-const REMEMBERED = 10 * 60 * 1000;
+/** The number of service colours. */
+const COLOUR_COUNT = 9;
+/** How long a failure is shown beside the replacement task. */
+const FAILURE_RETENTION_MS = 10 * 60 * 1000;
 
 const ENDED = new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned"]);
 const FAILED = new Set(["failed", "rejected", "orphaned"]);
 const UNWANTED = new Set(["shutdown", "remove"]);
 
 /**
- * `old`: the model from before the last change. What did not change is the same object as there, so that nobody has to draw it again.
- * `names`: of tasks. A cell: `look` is `runs`, `starts`, `failed`, `done`, `leaves` (it is being stopped) or `lost` (its node is down).
+ * Reuses unchanged objects of the `old` model, so that they are not rendered again. `names` maps task ids to
+ * names. A cell's `appearance` is `runs`, `starts`, `failed`, `done`, `leaves` (it is being stopped) or
+ * `lost` (its node is down).
  */
 export function derive(state, old) {
   const nodes = entries(state.nodes).sort((a, b) => compare(a.name, b.name));
   const services = entries(state.services).sort(
-    (a, b) => entrance(a) - entrance(b) || compare(a.stack || a.name, b.stack || b.name) || compare(a.name, b.name),
+    (a, b) => gatewayFirst(a) - gatewayFirst(b) || compare(a.stack || a.name, b.stack || b.name) || compare(a.name, b.name),
   );
   colour(services);
   const slots = new Map();
@@ -30,14 +31,14 @@ export function derive(state, old) {
   }
   for (const service of services) {
     const own = cells.get(service.id).sort((a, b) => a.slot - b.slot || compare(a.name, b.name));
-    service.cells = keepAll(old?.byId.get(service.id)?.cells, own);
+    service.cells = reuseArrayIfEqual(old?.byId.get(service.id)?.cells, own);
   }
   return index({
-    nodes: keepAll(
+    nodes: reuseArrayIfEqual(
       old?.nodes,
-      nodes.map((node) => keep(old?.nodesById.get(node.id), node)),
+      nodes.map((node) => reuseIfEqual(old?.nodesById.get(node.id), node)),
     ),
-    services: services.map((service) => keep(old?.byId.get(service.id), service)),
+    services: services.map((service) => reuseIfEqual(old?.byId.get(service.id), service)),
     slots,
   });
 }
@@ -55,25 +56,27 @@ function index(model) {
   };
 }
 
-/** The gateway stands first, beside the outside that its requests come from. */
-const entrance = (service) => (service.name === "skep-gateway" ? 0 : 1);
+/** Sorts the gateway first, next to the source of external traffic. */
+const gatewayFirst = (service) => (service.name === "skep-gateway" ? 0 : 1);
 
 const entries = (map) => Object.entries(map || {}).map(([id, value]) => ({ ...value, id }));
 
 const areSame = (a, b) => a.length === b.length && a.every((one, at) => one === b[at]);
 
-const keepAll = (old, now) => (old && areSame(old, now) ? old : now);
+const reuseArrayIfEqual = (old, now) => (old && areSame(old, now) ? old : now);
 
-/** The old object if the new one says the same. */
-const keep = (old, now) => (old && Object.keys(now).every((field) => old[field] === now[field]) ? old : now);
+/** Returns the old object if the new one has equal fields. */
+const reuseIfEqual = (old, now) => (old && Object.keys(now).every((field) => old[field] === now[field]) ? old : now);
 
-/** By its name, or the next one that is free. Older services choose first, so that a new one changes no colour. */
+/**
+ * Assigns colours by name hash, or the next free one. Older services go first, so their colours are stable.
+ */
 function colour(services) {
   let taken = new Set();
   for (const service of [...services].sort((a, b) => a.created_at - b.created_at || compare(a.name, b.name))) {
-    if (taken.size === COLOURS) taken = new Set();
-    let colour = hash(service.name) % COLOURS;
-    while (taken.has(colour)) colour = (colour + 1) % COLOURS;
+    if (taken.size === COLOUR_COUNT) taken = new Set();
+    let colour = hash(service.name) % COLOUR_COUNT;
+    while (taken.has(colour)) colour = (colour + 1) % COLOUR_COUNT;
     taken.add(colour);
     service.colour = colour;
   }
@@ -85,7 +88,7 @@ function hash(text) {
   return (sum ^ (sum >>> 13)) >>> 0;
 }
 
-/** Tasks by service and place, the one that counts first. */
+/** Groups tasks by service and slot, with the current task first. */
 function group(tasks) {
   const slots = new Map();
   for (const [id, task] of Object.entries(tasks || {})) {
@@ -100,37 +103,37 @@ function group(tasks) {
   return slots;
 }
 
-/** `old`: the same place before, whose cells stay if its tasks and their nodes are what they were. */
+/** Reuses the `old` slot if its tasks and their nodes are unchanged. */
 function slotOf(key, tasks, state, old) {
   const nodes = tasks.map((task) => state.nodes[task.node]);
   if (old && state.at < old.until && areSame(old.tasks, tasks) && areSame(old.nodes, nodes)) return old;
   const cells = cellsOf(key, tasks, state);
-  const forgotten = cells.filter((cell) => cell.failure).map((cell) => cell.failure.since + REMEMBERED);
-  return { tasks, nodes, cells, until: Math.min(...forgotten.filter((time) => time > state.at), Infinity) };
+  const expiryTimes = cells.filter((cell) => cell.failure).map((cell) => cell.failure.since + FAILURE_RETENTION_MS);
+  return { tasks, nodes, cells, until: Math.min(...expiryTimes.filter((time) => time > state.at), Infinity) };
 }
 
 function cellsOf(key, tasks, state) {
   const [first, ...others] = tasks;
   const cells = [];
-  const look = lookOf(first, state);
+  const appearance = appearanceOf(first, state);
   const name = nameOf(first, state);
   // Comparing names takes much longer.
   const slot = Number(name.slice(name.lastIndexOf(".") + 1)) || 0;
-  if (look) cells.push({ key, name, slot, task: first, look, failure: look === "failed" ? first : lastFailure(others, state.at) });
+  if (appearance) cells.push({ key, name, slot, task: first, appearance, failure: appearance === "failed" ? first : lastFailure(others, state.at) });
   for (const task of others) {
-    if (lookOf(task, state) === "leaves") cells.push({ key: task.id, name, slot, task, look: "leaves", failure: null });
+    if (appearanceOf(task, state) === "leaves") cells.push({ key: task.id, name, slot, task, appearance: "leaves", failure: null });
   }
   return cells;
 }
 
-/** Tasks of global services are named after their node's id, which nobody knows by heart. */
+/** Replaces the node id in the name of a global task with the node's name. */
 function nameOf(task, state) {
   const isGlobal = task.node && task.name.endsWith(`.${task.node}`);
   return isGlobal ? task.name.slice(0, -task.node.length) + state.nodes[task.node]?.name : task.name;
 }
 
-/** `null`: it is over, and nothing is to be said about it. */
-function lookOf(task, state) {
+/** Returns `null` for a task that has ended and is not shown. */
+function appearanceOf(task, state) {
   const isDown = task.node && state.nodes[task.node] && state.nodes[task.node].state !== "ready";
   if (FAILED.has(task.state)) return "failed";
   if (task.state === "complete") return "done";
@@ -141,17 +144,17 @@ function lookOf(task, state) {
 }
 
 function lastFailure(tasks, now) {
-  return tasks.find((task) => FAILED.has(task.state) && now - task.since < REMEMBERED) || null;
+  return tasks.find((task) => FAILED.has(task.state) && now - task.since < FAILURE_RETENTION_MS) || null;
 }
 
-/** Its service is being updated, and it still has the image from before. */
+/** Whether the task still has the previous image during an update. */
 export const isOld = (task, service) => service.update?.state === "updating" && task.image !== service.image;
 
-const isSteady = (service) => service.mode === "replicated" || service.mode === "global";
+const isLongRunning = (service) => service.mode === "replicated" || service.mode === "global";
 
-/** One sentence on the whole swarm. */
+/** Summarizes the swarm in one sentence. */
 export function headline(state, model) {
-  const steady = model.services.filter(isSteady);
+  const steady = model.services.filter(isLongRunning);
   const wanted = steady.reduce((sum, service) => sum + service.wanted, 0);
   const missing = steady.reduce((sum, service) => sum + Math.max(0, service.wanted - service.running), 0);
   if (state.swarm.health === "down") return "The swarm cannot be changed now";
@@ -162,9 +165,9 @@ export function headline(state, model) {
   return wanted === 1 ? "The only task runs" : `All ${count(wanted)} tasks run`;
 }
 
-/** What is wrong, the worst first: what the swarm says, and packets that are dropped. */
+/** Returns the swarm's findings and packet drops, with errors first. */
 export function findings(state, edges) {
-  const told = (state.swarm.findings || []).map((finding) => ({ ...finding }));
+  const reported = (state.swarm.findings || []).map((finding) => ({ ...finding }));
   const drops = edges
     .filter((edge) => edge.dropped > 0)
     .map((edge) => {
@@ -176,5 +179,5 @@ export function findings(state, edges) {
       };
     });
   const rank = (finding) => (finding.level === "error" ? 0 : 1);
-  return [...told, ...drops].sort((a, b) => rank(a) - rank(b));
+  return [...reported, ...drops].sort((a, b) => rank(a) - rank(b));
 }

@@ -1,4 +1,4 @@
-//! Numbers, ages and names as people read them. Pure functions.
+//! Formats numbers, ages and names. Pure functions.
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
@@ -14,7 +14,7 @@ export function bytes(count) {
 
 export const rate = (count) => `${bytes(count)}/s`;
 
-/** Without decimals that say nothing: 0.07, 1.5, 12. */
+/** Omits insignificant decimals: 0.07, 1.5, 12. */
 export function short(number) {
   if (number === 0 || number >= 99.5) return String(Math.round(number));
   const text = number >= 9.95 ? number.toFixed(0) : number >= 0.995 ? number.toFixed(1) : number.toFixed(2);
@@ -37,13 +37,13 @@ export const compare = new Intl.Collator("en", { numeric: true }).compare;
 /** An image without the digest that Docker adds. */
 export const imageName = (image) => (image || "").replace(/@sha256:.*$/, "");
 
-/** The image, or only its tag where `other` has the same name before it. */
+/** Returns the image, or only its tag if `other` has the same repository. */
 export function otherTag(image, other) {
   const [name, tag] = imageName(image).split(/:(?=[^/]*$)/);
   return tag && imageName(other).startsWith(`${name}:`) ? tag : imageName(image);
 }
 
-/** "shop_web" of the stack "shop": what is said softly, and the rest. */
+/** Splits "shop_web" into the stack prefix "shop_" and the rest. */
 export function nameParts(service) {
   const prefix = service.stack && service.name.startsWith(`${service.stack}_`) ? `${service.stack}_` : "";
   return [prefix, service.name.slice(prefix.length)];

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_that_lasts_longest_is_used() {
+    fn prefers_certificate_with_latest_expiry() {
         let state = state(&[
             ("*.example.com", 2001),
             ("*.example.com", 2002),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_name_that_leads_to_a_manager_is_in_links() {
+    async fn links_use_only_names_resolving_to_managers() {
         let state = state(&[("localhost", 2001)]);
         let now = 30 * YEAR;
         let loopback = "127.0.0.1:2378".parse().unwrap();

@@ -19,7 +19,7 @@ pub enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    #[error("the dashboard cannot ask for this")]
+    #[error("the dashboard is not allowed to make this request")]
     Unknown,
     #[error("this link is for reading only: 'skep ui --allow-changes' prints one that allows changes")]
     ReadOnly,
@@ -122,11 +122,11 @@ mod tests {
     ];
 
     #[test]
-    fn nothing_secret_passes() {
+    fn sensitive_endpoints_are_denied() {
         for path in PRIVATE {
             for method in ["GET", "HEAD", "POST", "PUT", "DELETE"] {
-                let way = authorize(method, path, "", true);
-                assert_eq!(way, Err(AccessError::Unknown), "{method} {path}");
+                let action = authorize(method, path, "", true);
+                assert_eq!(action, Err(AccessError::Unknown), "{method} {path}");
             }
         }
         for path in [
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_is_not_changing() {
+    fn read_only_token_cannot_write() {
         let read = "/services/web/logs";
         let target = "/services/web/logs?follow=1".to_string();
         assert_eq!(
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_cannot_choose_what_it_may_do() {
+    fn client_cannot_override_query_options() {
         let watch = Action::Forward("/skep/watch?changes=false".to_string());
         assert_eq!(authorize("GET", "/skep/watch", "changes=true", false), Ok(watch));
         let Ok(Action::Forward(events)) = authorize("GET", "/events", "filters={}&since=1", false) else {
@@ -175,13 +175,16 @@ mod tests {
     }
 
     #[test]
-    fn no_option_gets_past_the_checks() {
+    fn query_options_cannot_bypass_checks() {
         let update = |query| authorize("POST", "/services/web/update", query, true);
-        let Ok(Action::Update(order)) = update("version=7&rollback=previous") else {
+        let Ok(Action::Update(request)) = update("version=7&rollback=previous") else {
             panic!("a rollback is refused");
         };
-        assert!(order.is_rollback);
-        assert_eq!(order.target(), "/services/web/update?version=7&rollback=previous");
+        assert!(request.is_rollback);
+        assert_eq!(
+            request.target(),
+            "/services/web/update?version=7&rollback=previous"
+        );
         for query in [
             "rollback=previous&version=7",
             "version=7&%72ollback=previous",

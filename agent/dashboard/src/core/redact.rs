@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_stay_where_they_are() {
+    fn passwords_are_redacted() {
         let mut services = json!([{"Spec": {
             "Labels": {
                 "traefik.http.middlewares.x.basicAuth.users": "me:hunter2",

@@ -78,7 +78,7 @@ mod tests {
     };
 
     #[test]
-    fn a_token_ends_in_time() {
+    fn token_expires() {
         let key = Key::new("pem");
         let token = key.sign(GRANT);
         assert_eq!(key.verify(&token, 999), Ok(GRANT));
@@ -87,15 +87,15 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gives_himself_more() {
+    fn forged_token_is_rejected() {
         let key = Key::new("pem");
         let token = key.sign(GRANT);
-        let whole = URL_SAFE_NO_PAD.decode(&token).unwrap();
-        for place in 0..whole.len() {
-            let mut forged = whole.clone();
-            forged[place] ^= 1;
+        let bytes = URL_SAFE_NO_PAD.decode(&token).unwrap();
+        for index in 0..bytes.len() {
+            let mut forged = bytes.clone();
+            forged[index] ^= 1;
             let forged = URL_SAFE_NO_PAD.encode(forged);
-            assert_eq!(key.verify(&forged, 0), Err(TokenError::Invalid), "{place}");
+            assert_eq!(key.verify(&forged, 0), Err(TokenError::Invalid), "{index}");
         }
         for short in ["", "AQ", "!", &token[..20], &token[..54]] {
             assert_eq!(key.verify(short, 0), Err(TokenError::Invalid), "{short}");

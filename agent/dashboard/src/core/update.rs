@@ -1,5 +1,5 @@
 //! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag
-//! or digest, and force an update. The page sends the whole spec, but the server rejects changes to any other
+//! or digest, and force an update. The page sends the full spec, but the server rejects changes to any other
 //! field. A link with write access therefore cannot add a mount or switch to another image, which would
 //! expose the hosts or the service's secrets.
 
@@ -43,7 +43,7 @@ impl UpdateRequest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
-    #[error("the service was changed meanwhile: look at it again, and repeat your change")]
+    #[error("the service was changed in the meantime: review it and repeat your change")]
     Outdated,
     #[error(
         "the dashboard changes only the number of tasks and the image: use 'docker service update' for the rest"
@@ -165,7 +165,7 @@ mod tests {
         }})
     }
 
-    fn order(version: u64) -> UpdateRequest {
+    fn update_request(version: u64) -> UpdateRequest {
         UpdateRequest {
             service: "web".to_string(),
             version,
@@ -173,29 +173,32 @@ mod tests {
         }
     }
 
-    fn shown() -> Value {
+    fn redacted_spec() -> Value {
         let mut spec = service()["Spec"].clone();
         redact(&mut spec);
         spec
     }
 
     #[test]
-    fn what_was_hidden_stays() {
-        let mut asked = shown();
-        asked["Mode"]["Replicated"]["Replicas"] = 5.into();
-        asked["TaskTemplate"]["ForceUpdate"] = 1.into();
-        let made = apply_update(&service(), &asked, &order(7)).unwrap();
-        assert_eq!(made["Mode"]["Replicated"]["Replicas"], 5);
-        assert_eq!(made["TaskTemplate"]["ForceUpdate"], 1);
-        assert_eq!(made["TaskTemplate"]["ContainerSpec"]["Env"], json!(["A=secret"]));
+    fn update_preserves_redacted_fields() {
+        let mut requested = redacted_spec();
+        requested["Mode"]["Replicated"]["Replicas"] = 5.into();
+        requested["TaskTemplate"]["ForceUpdate"] = 1.into();
+        let updated = apply_update(&service(), &requested, &update_request(7)).unwrap();
+        assert_eq!(updated["Mode"]["Replicated"]["Replicas"], 5);
+        assert_eq!(updated["TaskTemplate"]["ForceUpdate"], 1);
         assert_eq!(
-            apply_update(&service(), &shown(), &order(7)).unwrap(),
+            updated["TaskTemplate"]["ContainerSpec"]["Env"],
+            json!(["A=secret"])
+        );
+        assert_eq!(
+            apply_update(&service(), &redacted_spec(), &update_request(7)).unwrap(),
             service()["Spec"]
         );
     }
 
     #[test]
-    fn nothing_else_can_change() {
+    fn rejects_changes_to_other_fields() {
         let changes: [fn(&mut Value); 4] = [
             |spec| spec["Name"] = "db".into(),
             |spec| spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!([]),
@@ -203,26 +206,26 @@ mod tests {
             |spec| spec["Mode"] = json!({"Global": {}}),
         ];
         for change in changes {
-            let mut asked = shown();
-            change(&mut asked);
+            let mut requested = redacted_spec();
+            change(&mut requested);
             assert_eq!(
-                apply_update(&service(), &asked, &order(7)),
+                apply_update(&service(), &requested, &update_request(7)),
                 Err(UpdateError::ForbiddenField),
-                "{asked}"
+                "{requested}"
             );
         }
         assert_eq!(
-            apply_update(&service(), &shown(), &order(6)),
+            apply_update(&service(), &redacted_spec(), &update_request(6)),
             Err(UpdateError::Outdated)
         );
         assert_eq!(
-            apply_update(&service(), &Value::Null, &order(7)),
+            apply_update(&service(), &Value::Null, &update_request(7)),
             Err(UpdateError::ForbiddenField)
         );
     }
 
     #[test]
-    fn an_image_stays_in_its_repository() {
+    fn image_repository_cannot_change() {
         for (old, new, is_allowed) in [
             ("redis:7@sha256:ab", "redis:8", true),
             ("redis", "docker.io/library/redis@sha256:cd", true),
@@ -239,10 +242,10 @@ mod tests {
             ("sha256:ab", "sha256:cd", false),
         ] {
             let mut service = service();
-            let mut asked = shown();
+            let mut requested = redacted_spec();
             set_field(&mut service["Spec"], IMAGE, old.into());
-            set_field(&mut asked, IMAGE, new.into());
-            let refusal = apply_update(&service, &asked, &order(7)).err();
+            set_field(&mut requested, IMAGE, new.into());
+            let refusal = apply_update(&service, &requested, &update_request(7)).err();
             assert_eq!(
                 refusal,
                 (!is_allowed).then_some(UpdateError::Repository),
@@ -252,12 +255,12 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_brings_back_only_what_the_page_could_set() {
+    fn rollback_is_limited_to_editable_fields() {
         let rollback = UpdateRequest {
             is_rollback: true,
-            ..order(7)
+            ..update_request(7)
         };
-        for (place, before, is_allowed) in [
+        for (pointer, before, is_allowed) in [
             (IMAGE, json!("a:old"), true),
             ("/Mode/Replicated/Replicas", json!(9), true),
             (IMAGE, json!("evil"), false),
@@ -270,9 +273,13 @@ mod tests {
         ] {
             let mut service = service();
             service["PreviousSpec"] = service["Spec"].clone();
-            set_field(&mut service["PreviousSpec"], place, before);
-            let refusal = apply_update(&service, &shown(), &rollback).err();
-            assert_eq!(refusal, (!is_allowed).then_some(UpdateError::Rollback), "{place}");
+            set_field(&mut service["PreviousSpec"], pointer, before);
+            let refusal = apply_update(&service, &redacted_spec(), &rollback).err();
+            assert_eq!(
+                refusal,
+                (!is_allowed).then_some(UpdateError::Rollback),
+                "{pointer}"
+            );
         }
     }
 }

@@ -230,7 +230,7 @@ impl ApiClient<'_> {
         body: Bytes,
     ) -> Result<Response<ResponseBody>, HttpError> {
         let bad_gateway = |error: BoxError| {
-            let text = format!("the agent of this node does not answer: {error}");
+            let text = format!("the agent of this node does not respond: {error}");
             http_error(StatusCode::BAD_GATEWAY, text)
         };
         let request = Request::builder()

@@ -107,29 +107,36 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_stays_as_long_as_its_token_is_valid() {
-        let visits = ConnectionLimiter::default();
-        let stranger = visits.acquire(CLIENT);
-        let guest = visits.acquire(CLIENT);
-        guest.mark_authenticated(HOUR);
+    async fn connection_stays_open_until_token_expires() {
+        let limiter = ConnectionLimiter::default();
+        let unauthenticated = limiter.acquire(CLIENT);
+        let authenticated = limiter.acquire(CLIENT);
+        authenticated.mark_authenticated(HOUR);
         assert!(
-            timeout(2 * UNAUTHENTICATED_TIMEOUT, stranger.expired(Duration::ZERO))
-                .await
-                .is_ok()
+            timeout(
+                2 * UNAUTHENTICATED_TIMEOUT,
+                unauthenticated.expired(Duration::ZERO)
+            )
+            .await
+            .is_ok()
         );
-        assert!(timeout(HOUR / 2, guest.expired(Duration::ZERO)).await.is_err());
-        assert!(timeout(HOUR, guest.expired(Duration::ZERO)).await.is_ok());
+        assert!(
+            timeout(HOUR / 2, authenticated.expired(Duration::ZERO))
+                .await
+                .is_err()
+        );
+        assert!(timeout(HOUR, authenticated.expired(Duration::ZERO)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_with_a_token_has_a_share_too() {
-        let visits = ConnectionLimiter::default();
-        let begin = |_| {
-            let visit = visits.acquire(CLIENT);
-            visit.mark_authenticated(HOUR);
-            visit
+    async fn per_client_limit_applies_to_authenticated_clients() {
+        let limiter = ConnectionLimiter::default();
+        let connect = |_| {
+            let permit = limiter.acquire(CLIENT);
+            permit.mark_authenticated(HOUR);
+            permit
         };
-        let all: Vec<ConnectionPermit> = (0..=CONNECTION_LIMITS.max_per_client).map(begin).collect();
+        let all: Vec<ConnectionPermit> = (0..=CONNECTION_LIMITS.max_per_client).map(connect).collect();
         assert!(timeout(HOUR, all[0].evicted()).await.is_ok());
         assert!(timeout(HOUR, all[1].evicted()).await.is_err());
     }

@@ -53,7 +53,7 @@ async fn connect(
 }
 
 #[tokio::test]
-async fn a_name_gets_its_certificate_also_after_a_renewal() {
+async fn sni_selects_certificate_after_renewal() {
     let own = self_signed("localhost");
     let first = self_signed("swarm.example.com");
     let second = self_signed("swarm.example.com");
@@ -105,7 +105,7 @@ async fn status(stream: &mut TlsStream<TcpStream>, token: &str) -> String {
 }
 
 #[tokio::test]
-async fn idle_connections_keep_nobody_out_and_push_out_nobody_with_a_token() {
+async fn idle_connections_do_not_block_or_evict_authenticated_clients() {
     let (address, pem) = start();
     let token = Key::new(&pem).sign(Grant {
         expires_at: i64::MAX,

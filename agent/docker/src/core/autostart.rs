@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_failed_for_lack_of_the_network_is_started() {
+    fn starts_only_containers_that_failed_without_network() {
         let due = |has_restart_policy, error: &str| {
             let error = error.to_string();
             should_start(&ExitedContainer {

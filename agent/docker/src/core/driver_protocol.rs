@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dockers_own_bodies_are_read() {
+    fn parses_docker_request_bodies() {
         let create: CreateNetwork = serde_json::from_str(
             r#"{"NetworkID":"n1","Options":{"com.docker.network.enable_ipv6":false,"com.docker.network.internal":true,
             "com.docker.network.generic":{"com.docker.skep.vni":"4097"}},

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stand_where_swarm_puts_them() {
+    fn target_paths_match_swarm() {
         let files = read(&[("s1", "key"), ("s1", "/etc/key")], &[("c1", "app.conf")]).unwrap();
         let seen: Vec<_> = files
             .iter()
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named() {
+    fn error_names_missing_secret_or_config() {
         assert_eq!(
             read(&[("s2", "x")], &[]).unwrap_err(),
             "unable to get secret from secret store: secret s2 not found"

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners_move_only_where_the_engine_remaps() {
+    fn owners_are_remapped_only_with_userns_remap() {
         let of =
             |option: &str, root: &str| UsernsRemap::from_engine_info(&[option.to_string()], Path::new(root));
         let remapped = of("name=userns", "/var/lib/docker/100000.200000");

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_health_check_that_met_a_freeze_does_not_count() {
+    fn health_check_during_freeze_is_ignored() {
         let health = |output: &str| {
             let checks = json!({"Status": "unhealthy", "Log": [{"Output": "failed"}, {"Output": output}]});
             let response = json!({"Id": "c1", "Config": {"Labels": {label::TASK_ID: "t1"}}, "State": {"Health": checks}});
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_the_list_tells_health_and_exit_code() {
+    fn summary_has_health_and_exit_code() {
         let read = |state: &str, status: &str| {
             let row = json!({"Id": "c1", "Labels": {label::TASK_ID: "t1"}, "State": state, "Status": status});
             let container = from_summary(serde_json::from_value(row).unwrap()).unwrap();

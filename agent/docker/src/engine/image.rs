@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_name_means_latest() {
+    fn untagged_image_defaults_to_latest() {
         assert_eq!(with_tag("busybox"), "busybox:latest");
         assert_eq!(with_tag("reg:5000/shop/web"), "reg:5000/shop/web:latest");
         assert_eq!(with_tag("reg:5000/shop/web:2"), "reg:5000/shop/web:2");
@@ -95,14 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_may_move() {
+    fn tagged_image_is_not_pinned() {
         let digest = format!("sha256:{:064}", 1);
         assert!(is_pinned(&digest) && is_pinned(&format!("web:1@{digest}")));
         assert!(!is_pinned("web") && !is_pinned("reg:5000/web:1"));
     }
 
     #[test]
-    fn the_header_is_read_in_either_alphabet() {
+    fn auth_header_accepts_both_base64_alphabets() {
         let json = br#"{"username":"u","password":"p??>"}"#;
         for header in [URL_SAFE.encode(json), STANDARD.encode(json)] {
             assert_eq!(credentials(&header).unwrap().username.as_deref(), Some("u"));

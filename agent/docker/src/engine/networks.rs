@@ -91,9 +91,9 @@ impl Engine {
 
     async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
         let name = request.name.clone();
-        let docker = self.client("make network", &name)?;
+        let docker = self.client("create network", &name)?;
         let created = with_timeout(
-            "make network",
+            "create network",
             &name,
             WRITE_TIMEOUT,
             docker.create_network(request),
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn every_subnet_may_clash() {
+    fn conflict_check_covers_all_subnets() {
         let mut several = overlay("10.0.1.0/24");
         several.ipam.extend(overlay("10.0.2.0/24").ipam);
         let clashes = |subnet| check_conflicts(&several, &[bridge("lan", subnet)]).is_err();
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clash_names_the_other_network() {
+    fn conflict_error_names_other_network() {
         let error = check_conflicts(&overlay("10.0.1.0/24"), &[bridge("lan", "10.0.0.0/16")]).unwrap_err();
         assert!(
             error

@@ -122,10 +122,10 @@ mod tests {
         let path = directory.join("engine.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let count = Arc::new(AtomicUsize::new(0));
-        let asked = count.clone();
+        let requests = count.clone();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                asked.fetch_add(1, Ordering::Relaxed);
+                requests.fetch_add(1, Ordering::Relaxed);
                 tokio::spawn(async move {
                     let mut request = [0; 4096];
                     assert!(stream.read(&mut request).await.unwrap() > 0);
@@ -141,32 +141,36 @@ mod tests {
     #[skep_sim_kernel::test]
     async fn tasks_of_one_image_share_a_pull() {
         let directory = tempfile::tempdir().unwrap();
-        let (engine, asked) = engine(directory.path(), Duration::from_millis(100));
+        let (engine, requests) = engine(directory.path(), Duration::from_millis(100));
         let pulls = Pulls::default();
         let pull = |image| pulls.pull(&engine, image, None, true);
         let all = join_all(["web", "web", "db", "web", "db"].map(pull)).await;
         assert!(all.iter().all(Result::is_ok), "{all:?}");
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        assert_eq!(requests.load(Ordering::Relaxed), 2);
         pull("web").await.unwrap();
-        assert_eq!(asked.load(Ordering::Relaxed), 3, "the tag may have moved since");
+        assert_eq!(
+            requests.load(Ordering::Relaxed),
+            3,
+            "the tag may have moved since"
+        );
     }
 
     #[skep_sim_kernel::test]
-    async fn a_silent_registry_is_left_alone_for_a_while() {
+    async fn unresponsive_registry_causes_backoff() {
         let directory = tempfile::tempdir().unwrap();
-        let (engine, asked) = engine(directory.path(), IDLE_TIMEOUT);
-        for (rest, in_all) in [(Duration::MAX, 1), (Duration::ZERO, 3)] {
+        let (engine, requests) = engine(directory.path(), IDLE_TIMEOUT);
+        for (backoff, total) in [(Duration::MAX, 1), (Duration::ZERO, 3)] {
             let pulls = Pulls {
                 refresh_idle_timeout: Duration::from_millis(20),
-                refresh_backoff: rest,
+                refresh_backoff: backoff,
                 ..Pulls::default()
             };
             assert!(pulls.pull(&engine, "web", None, true).await.is_err());
             assert_eq!(
                 pulls.pull(&engine, "web", None, true).await.is_ok(),
-                rest > Duration::ZERO
+                backoff > Duration::ZERO
             );
-            assert_eq!(asked.load(Ordering::Relaxed), in_all);
+            assert_eq!(requests.load(Ordering::Relaxed), total);
         }
     }
 }

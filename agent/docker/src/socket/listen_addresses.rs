@@ -90,7 +90,7 @@ impl Hosts {
         let then = "then run: skep docker-socket take";
         let Some(default_host) = default_host else {
             let text = format!(
-                "dockerd does not listen on {}, where docker commands look for it",
+                "dockerd does not listen on {}, where the docker CLI expects it",
                 skep_host::docker_socket::DEFAULT_SOCKET
             );
             let remedy = if self.from_command_line {
@@ -102,7 +102,7 @@ impl Hosts {
         };
         let text = format!(
             "dockerd opens its socket itself (-H {default_host}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
-             would make a swarm of Docker's own"
+             would create a Docker swarm"
         );
         let file = file.unwrap_or("its systemd unit (systemctl cat docker)");
         Some((
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_known_who_opens_the_socket() {
+    fn detects_socket_activation() {
         let by_options = |command: &str| Hosts::read(command, "");
         let debian = by_options("/usr/sbin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock");
         assert!(debian.uses_socket_activation() && debian.blocker(None).is_none());
@@ -214,7 +214,7 @@ mod tests {
         let (text, remedy) = own
             .blocker(Some("/etc/systemd/system/docker.service.d/own.conf"))
             .unwrap();
-        assert!(text.contains("docker swarm init would make"), "{text}");
+        assert!(text.contains("docker swarm init would create"), "{text}");
         assert!(
             remedy.contains("in place of -H unix:///var/run/docker.sock in /etc/systemd"),
             "{remedy}"
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_are_as_before_afterwards() {
+    fn restore_returns_original_settings() {
         for before in [
             "",
             r#"{"live-restore": true}"#,

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_settings_stay() {
+    fn other_settings_are_preserved() {
         let text = r#"{"data-root": "/srv/docker", "log-opts": {"max-size": "10m"}}"#;
         let on = with_option(text).unwrap().unwrap();
         let read: Value = serde_json::from_str(&on).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_changed_stays_as_it_is() {
+    fn unsupported_config_is_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("daemon.json");
         fs::write(&path, "{}").unwrap();

@@ -52,7 +52,9 @@ pub async fn take() -> anyhow::Result<()> {
     let command_line = dockerd_command().await?;
     remove_swarm_leftovers(&command_line).await?;
     let was_off = switch_live_restore_on(&engine, &command_line).await? || has_live_restore_marker(DROP_IN);
-    say!("moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers go on");
+    say!(
+        "moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers keep running"
+    );
     // An interrupted earlier attempt may have left Docker stopped.
     let was_running = is_taken() || is_running_or_starting("docker.service").await?;
     if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
@@ -81,7 +83,7 @@ pub async fn release() -> anyhow::Result<()> {
         return Ok(());
     }
     say!(
-        "moving the Docker Engine's socket back to {DEFAULT_SOCKET}; Docker restarts, and all containers go on"
+        "moving the Docker Engine's socket back to {DEFAULT_SOCKET}; Docker restarts, and all containers keep running"
     );
     let was_running = !is_taken() || is_running_or_starting("docker.service").await?;
     restore_engine_socket(was_running).await?;
@@ -255,7 +257,7 @@ async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::
     let has_flag = command_line.contains("--live-restore");
     let was_off = !has_flag && live_restore::enable(Path::new(DAEMON_JSON))?;
     if was_off {
-        say!("switched live-restore on in {DAEMON_JSON}: containers go on while Docker restarts");
+        say!("switched live-restore on in {DAEMON_JSON}: containers keep running while Docker restarts");
     }
     let reloaded = match is_active("docker.service").await? {
         true => reload(engine, true).await,
@@ -314,8 +316,10 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
         "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{marker}\n{hosts}\n\
          [Socket]\nListenStream=\nListenStream={ENGINE_SOCKET}\n"
     );
-    let dir = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
-    fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+    let dir = Path::new(DROP_IN)
+        .parent()
+        .context("the drop-in has a directory")?;
+    fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
     if let Some((text, _)) = planned {
         live_restore::replace(settings, &text)?;

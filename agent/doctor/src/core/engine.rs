@@ -21,7 +21,7 @@ pub struct UnitStatus {
 
 /// The finding for an Engine that did not respond. `error` is the request's error.
 pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
-    let text = format!("the Docker Engine does not answer: {error}");
+    let text = format!("the Docker Engine does not respond: {error}");
     if !unit.is_installed {
         return Finding::error("docker", text, INSTALL_REMEDY);
     }
@@ -30,7 +30,7 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     }
     let (text, cause) = match &unit.last_log_line {
         Some(line) => (format!("the Docker Engine does not start: {line}"), "that"),
-        None => (text, "what journalctl -u docker says"),
+        None => (text, "see journalctl -u docker"),
     };
     let remedy = format!("fix {cause}, then systemctl reset-failed docker && systemctl start docker");
     Finding::error("docker", text, remedy)
@@ -137,13 +137,13 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(ids("19.03.15"), ["docker-version"]);
-        for fine in ["20.10.24+dfsg1", "29.1.2", "library-import"] {
-            assert!(ids(fine).is_empty(), "{fine}");
+        for supported in ["20.10.24+dfsg1", "29.1.2", "library-import"] {
+            assert!(ids(supported).is_empty(), "{supported}");
         }
     }
 
     #[test]
-    fn the_remedy_for_a_silent_engine_helps() {
+    fn unresponsive_engine_gets_matching_remedy() {
         let remedy = |silence: &UnitStatus| unresponsive("connection refused", silence);
         assert_eq!(remedy(&UnitStatus::default()).remedy, INSTALL_REMEDY);
         let stopped = UnitStatus {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_by_tcp_are_told_that_they_miss_the_swarm() {
+    fn warns_that_tcp_clients_bypass_swarm() {
         let listening = ListenConfig {
             tcp: vec!["tcp://0.0.0.0:2375".to_string()],
             ..ListenConfig::default()
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_without_memory_groups_is_told() {
+    fn reports_missing_memory_cgroup() {
         let without = EngineInfo {
             limits_memory: false,
             ..info("28.0.1")

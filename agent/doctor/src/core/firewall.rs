@@ -57,7 +57,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 /// Warns if rules could not be read. Another version of a command may have a different output format.
 fn check_readable(facts: &Facts) -> Option<Finding> {
     let text = format!(
-        "some rules of the firewall cannot be read, so nobody knows whether they close ports: {}",
+        "some rules of the firewall cannot be read, so it is unknown whether they block ports: {}",
         facts.read_errors.join("; ")
     );
     let remedy = "run that command by hand, and see that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
@@ -220,7 +220,7 @@ fn check_docker_user(facts: &Facts) -> Option<Finding> {
         "rules in {DOCKER_USER} close published ports in Docker and Swarm, but not in Skep, so a database may be open now: {}",
         rules.join("; ")
     );
-    let remedy = "say who may connect to a service: docker service update --label-add skep.ingress.allow=10.0.0.0/8 SERVICE";
+    let remedy = "restrict access to a service: docker service update --label-add skep.ingress.allow=10.0.0.0/8 SERVICE";
     Some(Finding::warning("docker-user", text, remedy))
 }
 
@@ -265,7 +265,7 @@ mod tests {
                           -A DOCKER-USER -j RETURN\nCOMMIT";
 
     #[test]
-    fn the_command_fits_what_keeps_the_firewall() {
+    fn remedy_matches_firewall_frontend() {
         assert!(check(&facts(DOCKER, json!({}))).is_empty());
         let closed = DOCKER.replace(":INPUT ACCEPT", ":INPUT DROP");
         let found = only(&facts(&closed, json!({})));
@@ -291,7 +291,7 @@ mod tests {
 
     /// The rules that ufw 0.36.2 and firewalld 1.3.3 install. Both allow SSH.
     #[test]
-    fn ufw_and_firewalld_are_told_to_open_the_ports() {
+    fn suggests_ufw_and_firewalld_commands() {
         let ufw = only(&Facts {
             docker_runs: false,
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn before_a_host_joins_a_swarm_firewalld_need_not_know_skeps_interfaces() {
+    fn firewalld_need_not_trust_interfaces_before_join() {
         let firewalld = serde_json::from_str(include_str!("recorded/firewalld.json")).unwrap();
         let found = only(&Facts {
             is_member: false,
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_the_users_must_let_containers_through() {
+    fn user_table_must_allow_container_traffic() {
         let chain = |hook: &str| {
             let chain = json!({"family": "inet", "table": "filter", "name": hook, "type": "filter", "hook": hook, "policy": "drop"});
             json!({"chain": chain})
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_cannot_be_read_are_no_end_of_the_check() {
+    fn unreadable_rules_do_not_abort_check() {
         let found = only(&Facts {
             read_errors: vec!["iptables-save: table `filter' is incompatible".to_string()],
             ..facts(DOCKER, json!({}))

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_rule_wins() {
         let by = |policy, rules| dropped_by(&table(policy, rules), "input");
         let closed = || Action::Jump("closed".to_string());
         assert_eq!(by(None, vec![]), None);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn doubt_is_no_fault() {
+    fn uncertain_match_is_not_reported() {
         let by = |policy, rules| dropped_by(&table(policy, rules), "input");
         assert_eq!(by(None, vec![rule(RuleMatch::Maybe, Action::Drop)]), None);
         assert_eq!(

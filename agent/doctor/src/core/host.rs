@@ -89,7 +89,7 @@ fn check_kernel(facts: &Facts) -> Vec<Finding> {
         .map(|lack| Finding::error("kernel", lack, remedy));
     let mut found: Vec<Finding> = lacks.collect();
     found.extend(facts.vxlan.as_ref().map(|error| {
-        let text = format!("the kernel makes no VXLAN devices, which carry overlay networks: {error}");
+        let text = format!("the kernel cannot create VXLAN devices, which carry overlay networks: {error}");
         Finding::error("vxlan", text, "modprobe vxlan, or install a kernel that has it")
     }));
     if !facts.has_bpffs {
@@ -116,7 +116,7 @@ fn check_nft_rules(facts: &Facts) -> Option<Finding> {
     );
     let remedy = match facts.has_modules {
         true => {
-            "install a newer version of Skep, or an older one of nftables (nft --version says which is here)"
+            "install a newer version of Skep, or an older one of nftables (nft --version shows the installed one)"
         }
         false => {
             "reboot if the kernel was upgraded, because the modules of the running one are gone. Else install a newer version of Skep, or an \
@@ -139,7 +139,7 @@ fn check_disk_space(path: &std::path::Path, space: &DiskSpace) -> Option<Finding
         }
     } else {
         let free = lacks(space.files, MIN_FREE_INODES)?;
-        format!("the disk of {path} has room for only {free} more files (inodes)")
+        format!("the disk of {path} can hold only {free} more files (inodes)")
     };
     let remedy = if space.is_read_only {
         format!("look for the reason in dmesg, then mount -o remount,rw the disk of {path}")
@@ -188,7 +188,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
 /// container needs an entry for each address that it talks to.
 fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
-        "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \
+        "the kernel knows {used} {family} neighbours and its limit is {limit}: when the table is full, containers and clients on the \
          local network cannot be reached"
     );
     let setting = format!("net.{family}.neigh.default.gc_thresh");
@@ -226,18 +226,18 @@ fn check_certificate((issued, expires): (i64, i64), now: i64) -> Option<Finding>
     let left = expires - now;
     let text = if left <= 0 {
         format!(
-            "the certificate of this node ended {} ago, so no manager talks to it",
+            "the certificate of this node expired {} ago, so no manager talks to it",
             format_duration(-left)
         )
     } else if left * CERT_EXPIRY_DIVISOR < expires - issued {
         format!(
-            "the certificate of this node ends in {} and was not renewed",
+            "the certificate of this node expires in {} and was not renewed",
             format_duration(left)
         )
     } else {
         return None;
     };
-    let remedy = "set the clock if it is wrong, and see journalctl -u skep for why it is not renewed. If it has ended: docker swarm \
+    let remedy = "set the clock if it is wrong, and see journalctl -u skep for why it is not renewed. If it has expired: docker swarm \
                   leave --force, and join again";
     Some(Finding::error("certificate", text, remedy))
 }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_test_machines_cannot_lack_is_told() {
+    fn reports_problems_not_reproducible_on_test_hosts() {
         assert!(check(&healthy()).is_empty());
         let apart = Facts {
             has_cgroup2: false,
@@ -314,7 +314,7 @@ mod tests {
             ..healthy()
         };
         assert!(check(&at(80)).is_empty());
-        assert!(only(&at(82)).text.contains("ends in 8 days"));
+        assert!(only(&at(82)).text.contains("expires in 8 days"));
         assert!(only(&at(91)).text.contains("ended 24 h ago"));
     }
 }

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_firewall_is_closed_but_for_what_it_lets_in() {
+    fn drop_policy_admits_only_accepted_ports() {
         assert_eq!(dropped(UFW, "tcp", 22), None);
         assert_eq!(
             dropped(UFW, "tcp", 2377).as_deref(),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exclamation_mark_turns_a_match_round() {
+    fn exclamation_mark_negates_match() {
         let saved = "*filter\n:INPUT ACCEPT [0:0]\n-A INPUT ! -i lo -p tcp -m tcp --dport 2377 -j REJECT --reject-with x\nCOMMIT";
         assert!(dropped(saved, "tcp", 2377).is_some_and(|rule| rule.contains("! -i lo")));
         assert_eq!(dropped(&saved.replace("lo", "eth0"), "tcp", 2377), None);

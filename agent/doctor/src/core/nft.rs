@@ -176,7 +176,7 @@ mod tests {
     ]}"#;
 
     #[test]
-    fn what_no_rule_lets_in_is_dropped() {
+    fn unmatched_packets_are_dropped() {
         let ruleset: Value = serde_json::from_str(RULESET).unwrap();
         let dropped = |protocol, port| {
             let packet = Packet {

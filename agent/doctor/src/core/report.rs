@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_comes_first_and_once() {
+    fn findings_are_sorted_by_severity_and_deduplicated() {
         let slow = Finding::warning("disk-speed", "slow", "buy another");
         let down = Finding::error("network", "down", "");
         let found = vec![slow.clone(), down.clone(), slow.clone()];
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_comes_before_what_follows_from_it() {
+    fn root_causes_are_listed_first() {
         let ids = ["agent", "disk", "network", "docker-swarm", "ports-in-use"];
         let found = ids.map(|id| Finding::error(id, id, "")).to_vec();
         let shown: Vec<String> = sort_and_filter(found, &[])
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_port_is_told_once() {
+    fn closed_port_is_reported_once() {
         let on = |id, ports: &[u16]| Finding {
             ports: ports.to_vec(),
             ..Finding::error(id, id, "")

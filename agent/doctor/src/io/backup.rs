@@ -1,4 +1,4 @@
-//! Asks systemd whether the last nightly backup (`skep-backup.timer`) failed.
+//! Checks with systemd whether the last nightly backup (`skep-backup.timer`) failed.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Opt
     let state = result.unwrap_or_else(|late| Err(late.into()));
     let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
     let text = "the last nightly backup on this node failed";
-    let remedy = "journalctl -u skep-backup says why; then systemctl start skep-backup";
+    let remedy = "journalctl -u skep-backup shows why; then run systemctl start skep-backup";
     (state.ok()? == "failed").then(|| Finding::warning("backup", text, remedy))
 }
 

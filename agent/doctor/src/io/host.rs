@@ -254,7 +254,7 @@ mod tests {
     use crate::core::host::check;
 
     #[tokio::test]
-    async fn a_certificate_that_has_ended_is_found_on_the_disk() {
+    async fn detects_expired_certificate_on_disk() {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::generate().unwrap();
         let (key_pem, request) = generate_csr().unwrap();
@@ -281,7 +281,7 @@ mod tests {
         assert!(
             found
                 .iter()
-                .any(|finding| finding.text.contains("ended 10 days ago")),
+                .any(|finding| finding.text.contains("expired 10 days ago")),
             "{found:?}"
         );
     }

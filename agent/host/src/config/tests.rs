@@ -32,7 +32,7 @@ fn find<'a>(settings: &'a [Setting], name: &str) -> (&'a str, String) {
 }
 
 #[test]
-fn mistakes_are_named_with_their_line() {
+fn errors_include_line_number() {
     assert_eq!(
         parse_error("\natach = \"auto\"\nstate-dirs = 3"),
         "skep.toml, line 2: there is no setting atach. Do you mean attach?\n\
@@ -57,7 +57,7 @@ fn mistakes_are_named_with_their_line() {
 }
 
 #[test]
-fn an_option_beats_the_file_which_beats_the_default() {
+fn option_overrides_file_and_file_overrides_default() {
     let file = read("# x\nattach = \"clsact\"\nstate-dir = '/srv/skep'\nnewest-level = 1").unwrap();
     let settings = started(&file, &["--state-dir", "/data"]);
     assert_eq!(find(&settings, "attach"), ("clsact", "skep.toml, line 2".into()));

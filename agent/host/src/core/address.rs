@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_address_is_taken() {
+    fn selects_the_only_address() {
         let system = [
             interface("lo", &["127.0.0.1"]),
             interface("eth0", &["192.168.50.1", "fe80::1"]),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn several_addresses_are_named() {
+    fn error_lists_ambiguous_addresses() {
         let one = [interface("eth0", &["10.0.0.1", "10.0.0.2"])];
         let text = advertise("", 2377, &one).unwrap_err().to_string();
         assert!(
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_interfaces_and_ports_are_understood() {
+    fn parses_addresses_interfaces_and_ports() {
         let system = [interface("eth0", &["192.168.50.1"])];
         for (text, expected) in [
             ("10.1.1.1", ("10.1.1.1", 2377)),

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_of_both_versions() {
+    fn finds_cgroup_v1_and_v2_directories() {
         let both = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                     40 32 0:40 /node /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
         let mounts = parse_mounts(both);

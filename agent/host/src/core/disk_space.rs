@@ -52,24 +52,24 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_is_full_until_it_has_some_room_again() {
-        let room = |bytes: u64| DiskSpace {
+    fn disk_full_state_has_hysteresis() {
+        let space = |bytes: u64| DiskSpace {
             is_read_only: false,
             bytes: Some(bytes),
             files: None,
         };
-        assert_eq!(room(MIN_FREE_BYTES).shortage(false), None);
-        assert_eq!(room(MIN_FREE_BYTES - 1).shortage(false), Some("is full"));
-        assert_eq!(room(MIN_FREE_BYTES).shortage(true), Some("is full"));
-        assert_eq!(room(2 * MIN_FREE_BYTES).shortage(true), None);
+        assert_eq!(space(MIN_FREE_BYTES).shortage(false), None);
+        assert_eq!(space(MIN_FREE_BYTES - 1).shortage(false), Some("is full"));
+        assert_eq!(space(MIN_FREE_BYTES).shortage(true), Some("is full"));
+        assert_eq!(space(2 * MIN_FREE_BYTES).shortage(true), None);
         let without_files = DiskSpace {
             files: Some(0),
-            ..room(1 << 40)
+            ..space(1 << 40)
         };
         assert_eq!(without_files.shortage(false), Some("is full"));
         let read_only = DiskSpace {
             is_read_only: true,
-            ..room(1 << 40)
+            ..space(1 << 40)
         };
         assert_eq!(read_only.shortage(false), Some("is read-only"));
     }

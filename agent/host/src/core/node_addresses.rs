@@ -146,13 +146,13 @@ mod tests {
             addresses: vec![address.parse().unwrap()],
         };
         let interfaces: Vec<Interface> = host.iter().enumerate().map(nic).collect();
-        let had_card = !stored.advertise.to_string().starts_with("203.");
+        let was_on_nic = !stored.advertise.to_string().starts_with("203.");
         let nat = Nat {
             public: [203, 0, 113, 1].into(),
             local: [10, 0, 0, 1].into(),
             listen_port: 2377,
         };
-        let next = stored.resolve(&options, had_card, Some(nat), None, &interfaces)?;
+        let next = stored.resolve(&options, was_on_nic, Some(nat), None, &interfaces)?;
         Ok(format!("{} {} {}", next.listen, next.advertise, next.data_path))
     }
 
@@ -160,14 +160,14 @@ mod tests {
     const NONE: &str = "0.0.0.0:2377 - -";
 
     #[test]
-    fn addresses_that_work_stay() {
+    fn valid_addresses_are_kept() {
         assert_eq!(next(USUAL, NONE, &["10.0.0.1", "10.1.0.1"]).unwrap(), USUAL);
         let translated = "10.0.0.1:4000 203.0.113.1:5000 10.0.0.1";
         assert_eq!(next(translated, NONE, &["10.0.0.1"]).unwrap(), translated);
     }
 
     #[test]
-    fn a_new_host_takes_its_own_address_and_keeps_the_ports() {
+    fn new_host_uses_own_address_and_keeps_ports() {
         let moved = "0.0.0.0:2377 10.0.0.9:2377 10.0.0.9";
         assert_eq!(next(USUAL, NONE, &["10.0.0.9"]).unwrap(), moved);
         assert_eq!(next(USUAL, "- eth1 -", &["10.1.0.9", "10.0.0.9"]).unwrap(), moved);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_translated_address_stays_on_its_host_and_must_be_named_on_another() {
+    fn nat_address_must_be_explicit_on_new_host() {
         let public = "0.0.0.0:2377 203.0.113.1:2377 203.0.113.1";
         assert_eq!(next(public, NONE, &["10.0.0.1"]).unwrap(), public);
         assert_eq!(
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed() {
+    fn ambiguous_addresses_are_not_guessed() {
         let nics = ["10.0.0.9", "10.1.0.9"];
         assert!(matches!(
             next(USUAL, NONE, &nics),

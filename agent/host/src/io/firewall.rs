@@ -74,7 +74,7 @@ pub async fn ruleset() -> anyhow::Result<Value> {
 pub async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     let output = Command::new(program).args(arguments).kill_on_drop(true).output();
     let output = match timeout(COMMAND_TIMEOUT, output).await {
-        Err(_) => bail!("{program} did not answer within {} s", COMMAND_TIMEOUT.as_secs()),
+        Err(_) => bail!("{program} did not respond within {} s", COMMAND_TIMEOUT.as_secs()),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Ok(output) => output.with_context(|| format!("run {program}"))?,
     };

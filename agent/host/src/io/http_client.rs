@@ -18,7 +18,7 @@ const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 pub enum HttpError {
     #[error("there is no certificate in PEM among the roots for the server")]
     NoRoots,
-    #[error("no answer within {} s", .0.as_secs())]
+    #[error("no response within {} s", .0.as_secs())]
     Timeout(Duration),
     #[error("{}", causes(.0))]
     Client(reqwest::Error),
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_are_numbers_or_dates() {
+    fn parses_retry_after_seconds_and_dates() {
         assert_eq!(parse_retry_after("120", 1000), Some(1120));
         assert_eq!(
             parse_retry_after("Fri, 31 Dec 1999 23:59:59 GMT", 1000),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_needs_a_root() {
+    fn ca_bundle_without_roots_is_refused() {
         assert!(matches!(
             client("https://a.test", Some(b"no PEM")),
             Err(HttpError::NoRoots)

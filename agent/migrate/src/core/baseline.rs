@@ -250,22 +250,26 @@ mod tests {
         baseline.update(&skep, &inventories("a", "old", "/srv"));
         // A repeated command finds the tasks stopped.
         baseline.update(&skep, &Inventories::new());
-        let said = |skep: &ClusterState, hosts: Inventories| baseline.differences(skep, &hosts).concat();
-        assert_eq!(said(&skep, inventories("a", "t", "/srv")), "");
+        let differences_text =
+            |skep: &ClusterState, hosts: Inventories| baseline.differences(skep, &hosts).concat();
+        assert_eq!(differences_text(&skep, inventories("a", "t", "/srv")), "");
         assert_eq!(
-            said(&skep, inventories("b", "t", "/srv")),
+            differences_text(&skep, inventories("b", "t", "/srv")),
             "db: the task that ran on a now runs on b"
         );
         assert_eq!(
-            said(&skep, inventories("a", "starting", "/srv")),
+            differences_text(&skep, inventories("a", "starting", "/srv")),
             "db: the task that ran on a does not run"
         );
-        assert!(said(&skep, inventories("a", "t", "/other")).contains("now has the mounts"));
+        assert!(differences_text(&skep, inventories("a", "t", "/other")).contains("now has the mounts"));
         assert_eq!(
-            said(&ClusterState::default(), Inventories::new()),
+            differences_text(&ClusterState::default(), Inventories::new()),
             "db: the service is missing"
         );
-        assert_eq!(said(&state("/deployed"), inventories("b", "t", "/deployed")), "");
+        assert_eq!(
+            differences_text(&state("/deployed"), inventories("b", "t", "/deployed")),
+            ""
+        );
     }
 
     #[test]

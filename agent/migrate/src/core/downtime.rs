@@ -1,4 +1,4 @@
-//! Estimates the downtime of services during a migration. The figures come from the services' settings and
+//! Estimates the downtime of services during a migration. The values come from the services' settings and
 //! from the running containers. `engine/downtime.rs` reads those without changing anything.
 //!
 //! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_check_counts_as_measured_or_else_by_its_interval() {
+    fn health_check_uses_measured_time_or_interval() {
         let mut db = service("db", 1);
         db.task.container.image = "postgres".to_string();
         db.task.container.healthcheck = Some(HealthConfig {

@@ -142,7 +142,7 @@ impl Firewall {
             self.unresolved
                 .extend(reasons.iter().map(|reason| format!("  {reason}")));
             self.unresolved.push(format!(
-                "  Say who may connect. This answer opens nothing, but may lock clients out: --allow {name}={label}"
+                "  Specify who may connect. This value opens nothing, but may lock clients out: --allow {name}={label}"
             ));
         }
         clients
@@ -180,7 +180,7 @@ impl Firewall {
         let default = labels.get(&None).copied().unwrap_or(allow_list::ALL);
         if labels.values().any(|networks| *networks != default) {
             lines.push(
-                "Deployments keep these labels, but a service that is removed and made again gets the default: put them into your stack files.".to_string(),
+                "Deployments keep these labels, but a service that is removed and recreated gets the default: put them into your stack files.".to_string(),
             );
         }
         if labels.is_empty() && !lines.is_empty() {

@@ -43,13 +43,13 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
         .get(LABEL)
         .is_some_and(|value| value == "false")
     {
-        return Err("its label says so");
+        return Err("set by its label");
     }
     if is_gateway(&service.spec) {
-        return Err("routes of the gateway may look at the client's address");
+        return Err("routes of the gateway may depend on the client's address");
     }
     if service.spec.labels.contains_key(ADDRESS_LABEL) {
-        return Err("it answers only on its floating IP");
+        return Err("it is published only on its floating IP");
     }
     match port.protocol() {
         _ if port.published_port == 0 => Err("each task gets another port"),

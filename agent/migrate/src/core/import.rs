@@ -11,7 +11,7 @@ use skep_orchestrator::state::{ClusterState, networks_of};
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     #[error(
-        "the service {0} is in both Docker Swarm and Skep, because somebody has deployed it on the wrong side. Remove the copy that was \
+        "the service {0} is in both Docker Swarm and Skep, because it was deployed on the wrong side. Remove the copy that was \
          deployed last"
     )]
     OnBothSides(String),

@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// a serious one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
-    /// A whole service is lost.
+    /// An entire service is lost.
     Services,
     /// A network, secret, config, node or other object is lost.
     Objects,

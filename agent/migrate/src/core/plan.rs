@@ -43,7 +43,7 @@ pub fn render(old: &OldSwarm, translated: &Translation) -> String {
             translated.firewall.lines(),
         ),
         (
-            "UNANSWERED: the move does not begin without --allow",
+            "UNRESOLVED: the migration does not start without --allow",
             translated.firewall.unresolved.clone(),
         ),
         ("UNCERTAIN", lines(&notes.uncertainties)),
@@ -118,7 +118,7 @@ fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
         if !dirs.is_empty() {
             let pins = pins(state, service, "starts on");
             lines.push(format!(
-                "{name}: {dirs} on {hosts}{pins}; after the move, only constraints keep tasks with such folders"
+                "{name}: {dirs} on {hosts}{pins}; after the move, only constraints keep tasks with such directories"
             ));
         }
     }
@@ -140,7 +140,7 @@ fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
     match (names.is_empty(), old.nodes.as_slice()) {
         (false, _) => Vec::from_iter(names).join(", "),
         (true, [only]) => node_name(only).to_string(),
-        (true, _) => "an unknown host, because no task has run lately".to_string(),
+        (true, _) => "an unknown host, because no task has run recently".to_string(),
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Message<'a> {
     issues: Vec<FieldIssue>,
 }
 
-/// Reads a whole message with `reader`.
+/// Reads a complete message with `reader`.
 pub fn read<'a, T>(bytes: &'a [u8], reader: impl FnOnce(&mut Message<'a>) -> T) -> (T, Vec<FieldIssue>) {
     let mut message = Message::parse(bytes).unwrap_or_else(|| Message {
         fields: Vec::new(),

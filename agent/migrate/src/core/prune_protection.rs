@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_services_need_is_held_and_what_lost_its_container_is_kept() {
+    fn holds_needed_resources_and_retains_orphaned_ones() {
         let anonymous = "a".repeat(64);
         let dangling = "b".repeat(64);
         let task = |service: &str, is_running, image: &str, sources: &str| TaskContainer {

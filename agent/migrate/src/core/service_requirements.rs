@@ -113,7 +113,7 @@ pub fn may_overlap(spec: &ServiceSpec) -> bool {
     !has_data && !is_disabled(spec, OVERLAP_LABEL)
 }
 
-/// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the
+/// Returns the ids of the services that run in both swarms throughout the migration. Each task runs in the
 /// swarm that its host belongs to.
 pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
     let follows_hosts = |id: &String| {

@@ -48,7 +48,7 @@ pub enum UnconfirmedPolicy {
 pub enum StoreError {
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("no swarm can be read from these files: {}. Try the folder of another manager", .0.join("; "))]
+    #[error("no swarm can be read from these files: {}. Try the directory of another manager", .0.join("; "))]
     Empty(Vec<String>),
 }
 

@@ -105,7 +105,7 @@ impl<'a> ObjectReader<'a> {
     fn read_strict<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, issues) = protobuf::read(self.object, reader);
         let is_usable = issues.iter().all(|issue| matches!(issue, FieldIssue::Unknown(_)));
-        let skipped = format!("the whole {} is left behind", self.kind.as_str());
+        let skipped = format!("the entire {} is left behind", self.kind.as_str());
         let (loss, outcome) = match (is_usable, self.kind) {
             (true, _) => (Loss::Settings, "only this setting is left behind"),
             (false, Kind::Service) => (Loss::Services, skipped.as_str()),

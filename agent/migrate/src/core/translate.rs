@@ -128,8 +128,8 @@ fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
 }
 
 impl Builder<'_> {
-    /// Applies a change whose rejection fails the whole translation. `id` identifies the object for the error
-    /// message.
+    /// Applies a change whose rejection fails the entire translation. `id` identifies the object for the
+    /// error message.
     fn apply_required(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
         let what = self.title(id);
         self.apply(change)
@@ -201,7 +201,7 @@ impl Builder<'_> {
             let driver = &network.spec.driver;
             if !DRIVERS.contains(&driver.as_str()) {
                 self.notes.add_uncertainty(Loss::Settings, format!(
-                    "{}: each node makes its own network with the plugin {driver}, and the managers give out no addresses",
+                    "{}: each node creates its own network with the plugin {driver}, and the managers allocate no addresses",
                     self.title(&network.id)
                 ));
             }

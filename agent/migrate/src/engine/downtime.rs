@@ -127,11 +127,11 @@ fn duration_between(from: &Value, to: &Value) -> Option<Duration> {
 /// How long the last start of Docker's unit took. `None` on a host without systemd.
 async fn docker_start_duration() -> Option<Duration> {
     let micros = async |name: &str| property("docker.service", name).await.ok()?.parse::<u64>().ok();
-    let begin = micros("ExecMainStartTimestampMonotonic")
+    let start = micros("ExecMainStartTimestampMonotonic")
         .await
         .filter(|time| *time > 0)?;
     let end = micros("ActiveEnterTimestampMonotonic").await?;
-    end.checked_sub(begin).map(Duration::from_micros)
+    end.checked_sub(start).map(Duration::from_micros)
 }
 
 #[cfg(test)]

@@ -83,8 +83,8 @@ impl EngineApi<'_> {
         };
         let reply = timeout(REQUEST_TIMEOUT, call)
             .await
-            .unwrap_or_else(|_| Err(anyhow!("no answer")));
-        reply.with_context(|| format!("ask the Docker Engine at {}", self.0.display()))
+            .unwrap_or_else(|_| Err(anyhow!("no response")));
+        reply.with_context(|| format!("query the Docker Engine at {}", self.0.display()))
     }
 }
 
@@ -107,7 +107,7 @@ impl EngineResponse {
         }
         ensure!(
             json.is_ok() || self.body.is_empty(),
-            "the Docker Engine's answer is no JSON"
+            "the Docker Engine's response is not JSON"
         );
         Ok(json.unwrap_or_default())
     }

@@ -35,7 +35,7 @@ use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::Translation;
 
 pub const MIGRATION_INCOMPLETE: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
-                              `skep migrate run` goes on, and `skep migrate undo` goes back";
+                              `skep migrate run` resumes it, and `skep migrate undo` goes back";
 pub const UNDO_INCOMPLETE: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
                              --discard-changes, it gives up the changes that Docker has not taken yet";
 /// How long the agent may take to respond after its start.
@@ -57,7 +57,7 @@ pub fn is_member(info: &Value) -> bool {
 pub fn print_undo_hint(swarm_dir: &Path) {
     if saved_swarm_dir(swarm_dir).exists() {
         say!(
-            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {} and {}: \
+            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the migration started. When you no longer need that, delete {} and {}: \
              they may have old secrets.",
             saved_swarm_dir(swarm_dir).display(),
             swarm_dir_backup::backup_path(swarm_dir).display()
@@ -95,7 +95,7 @@ pub async fn run(
     keep_address(only_node(&old)?, &mut addresses)?;
     takeover::check().await?;
     say!("{}\n", reader.plan(&old, &translated));
-    let mut prompt = "The services start in Skep. Go on?".to_string();
+    let mut prompt = "The services start in Skep. Continue?".to_string();
     let mut estimate = None;
     if is_in_docker {
         // An earlier attempt may have stopped Docker.
@@ -104,7 +104,7 @@ pub async fn run(
         let pause = estimate.insert(downtime::estimate_in_place(&translated.backup.state).await?);
         say!("{}\n", pause.summary());
         prompt = format!(
-            "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
+            "Docker restarts. All containers of this host stop, and start again after {pause}. Continue?"
         );
     }
     reader.check(&translated, &consent)?;
@@ -113,7 +113,7 @@ pub async fn run(
         swarm_dir_backup::save(&swarm_dir, &swarm_dir_backup::backup_path(&swarm_dir)).await?;
         baseline.hold_and_record(&translated.backup).await?;
     }
-    let begin = Instant::now();
+    let start = Instant::now();
     if is_in_docker {
         translated = leave_docker(&mut reader, &old, &swarm_dir, &consent).await?;
     }
@@ -128,7 +128,7 @@ pub async fn run(
     let compared = baseline.wait_for_skep().await;
     say!("\nThis host has moved.");
     if let Some(estimate) = estimate {
-        let seconds = begin.elapsed().as_secs_f64();
+        let seconds = start.elapsed().as_secs_f64();
         let bound = if compared.is_ok() { "" } else { "more than " };
         say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
     }

@@ -57,7 +57,7 @@ use crate::core::swarmkit::{OldSwarm, OldTask};
 /// Prevents two commands from coordinating the same migration.
 const LOCK_FILE: &str = "/run/skep-migrate.lock";
 const RESUME_HINT: &str =
-    "the move has stopped. `skep migrate run` goes on, and `skep migrate undo` goes back";
+    "the migration has stopped. `skep migrate run` resumes it, and `skep migrate undo` goes back";
 
 #[derive(Debug, clap::Args)]
 pub struct SshOptions {
@@ -113,7 +113,7 @@ async fn open(
         .find(|host| !facts[&host.id].is_active_in(Swarm::Docker))
     {
         bail!(
-            "{} does not work in this Docker swarm. If a move has begun, go on where it was started",
+            "{} does not work in this Docker swarm. If a migration is in progress, continue on the host where it started",
             host.name
         );
     }
@@ -131,7 +131,7 @@ async fn open(
 async fn list_hosts(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
-        "the Docker swarm does not answer. A swarm that no longer works needs `skep migrate rescue`",
+        "the Docker swarm does not respond. A swarm that no longer works needs `skep migrate rescue`",
     )?;
     let address = |id: &str| -> Option<IpAddr> {
         let node = list(&listed).iter().find(|node| node["ID"] == id)?;
@@ -187,7 +187,7 @@ pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptio
             let old = reader.read_quietly(&swarm_dir)?;
             let local_node = old.nodes.iter().find(|node| node.id == old.read_from);
             say!("{}\n", reader.plan(&old, &reader.translate(&old, local_node)?));
-            Err(error.context("nothing was changed, and the move could not begin"))
+            Err(error.context("nothing was changed, and the migration could not start"))
         }
     }
 }
@@ -209,7 +209,7 @@ async fn show_plan(migrator: &mut Migrator, until: Option<&str>) -> anyhow::Resu
 }
 
 pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
-    let record = MigrationRecord::load(&swarm_dir)?.context("no move has begun")?;
+    let record = MigrationRecord::load(&swarm_dir)?.context("no migration is in progress")?;
     say!("{}", format::phase(&record));
     match record.phase {
         Phase::Done => return progress::show().await,
@@ -274,7 +274,7 @@ pub async fn run(
     }
     if has_begun {
         say!("{}", format::phase(&migrator.record));
-        confirm(consent.yes, "Go on with the move?")?;
+        confirm(consent.yes, "Continue the migration?")?;
         migrator
             .call_all::<()>(&migrator.record.hosts, |_| HostRequest::StartServices)
             .await?;
@@ -413,7 +413,7 @@ fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result
     );
     match recorded.symmetric_difference(&current).next() {
         Some(id) => bail!(
-            "the node {id} has joined or left Docker Swarm since the move began: its nodes must stay the same"
+            "the node {id} has joined or left Docker Swarm since the migration started: its nodes must stay the same"
         ),
         None => Ok(()),
     }

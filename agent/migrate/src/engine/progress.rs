@@ -88,7 +88,7 @@ async fn report(heading: &str) -> anyhow::Result<()> {
     say!("{heading}{counts}");
     let idle = not_running(&services, &tasks);
     if !idle.is_empty() {
-        say!("\nNot running (`skep explain SERVICE` says more):");
+        say!("\nNot running (`skep explain SERVICE` shows details):");
         idle.iter().for_each(|line| say!("  {line}"));
     }
     let joins = join_commands(&get("/swarm").await?, &get("/nodes").await?);
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_task_that_does_not_run_has_its_reason() {
+    fn reports_reason_for_each_non_running_task() {
         let task = |slot: u64, second: u64, desired: &str, status: Value| {
             let created = format!("2026-01-01T00:00:0{second}Z");
             json!({"ServiceID": "s", "Slot": slot, "CreatedAt": created, "DesiredState": desired, "Status": status})

@@ -33,7 +33,7 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
     );
     confirm(
         yes,
-        "This host leaves its swarm, and its tasks are killed. Go on?",
+        "This host leaves its swarm, and its tasks are killed. Continue?",
     )?;
     let swarm_dir = docker_swarm_dir().await;
     // If this host has already left its swarm, no container shows which images the services need. Protect all
@@ -69,7 +69,7 @@ pub async fn run(
     let local_swarm_dir = docker_swarm_dir().await;
     ensure!(
         !is_in_docker_swarm(&local_swarm_dir),
-        "this host is still in a Docker swarm. Copy that folder to a safe place, run `skep migrate leave` and \
+        "this host is still in a Docker swarm. Copy that directory to a safe place, run `skep migrate leave` and \
          `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
     );
     let mut reader = SwarmReader::new(source).await?;
@@ -82,8 +82,7 @@ pub async fn run(
         );
     }
     let translated = reader.translate(&old, local_node)?;
-    let prompt =
-        "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
+    let prompt = "The services start on this host. If the old swarm still runs somewhere, they then run twice. Continue?";
     reader.confirm_plan(&old, &translated, &consent, prompt)?;
     prune_holds::acquire(&prune_holds::service_images(&translated.backup.state)).await?;
     start_in_skep(&translated.backup, addresses.into()).await?;

@@ -20,13 +20,13 @@ pub async fn retry<T>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let begin = Instant::now();
-    let mut report = begin + REPORT_INTERVAL;
+    let start = Instant::now();
+    let mut report = start + REPORT_INTERVAL;
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
             Err(error) if error.is::<ConnectionLost>() => return Err(error),
-            Err(error) if begin.elapsed() >= timeout => {
+            Err(error) if start.elapsed() >= timeout => {
                 return Err(error.context(format!("waited for {} s", timeout.as_secs())));
             }
             Err(error) if Instant::now() >= report => {

@@ -43,8 +43,8 @@ pub struct SourceOptions {
     /// Also include the last changes, which a majority of the old managers may not have confirmed
     #[arg(long)]
     with_unconfirmed: bool,
-    /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks
-    /// separated by commas. Can be repeated
+    /// Who may connect to published ports, overriding the rules in DOCKER-USER: `all`, or networks separated
+    /// by commas. Can be repeated
     #[arg(long, value_name = "[SERVICE=]NETWORKS")]
     allow: Vec<AllowRule>,
 }
@@ -63,7 +63,7 @@ impl SourceOptions {
 
 #[derive(Debug, clap::Args)]
 pub struct ConsentOptions {
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// Continue although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the
@@ -267,7 +267,7 @@ impl SwarmReader {
     pub fn check(&self, translated: &Translation, consent: &ConsentOptions) -> anyhow::Result<()> {
         ensure!(
             translated.firewall.unresolved.is_empty(),
-            "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNANSWERED): say with --allow who may connect"
+            "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNRESOLVED): use --allow to specify who may connect"
         );
         Ok(translated.notes.check(&consent.accept_loss)?)
     }

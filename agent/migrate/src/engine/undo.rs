@@ -152,7 +152,7 @@ async fn roll_back(
 fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     ensure!(
         !is_member(info) || info["Swarm"]["Nodes"] == 1,
-        "run this command on the host where the move began. If that is this host, Skep's swarm is locked or has got other nodes: \
+        "run this command on the host where the migration started. If that is this host, Skep's swarm is locked or has got other nodes: \
          unlock the swarm, or remove those nodes. `docker swarm leave --force` gives it up on this host, with all \
          changes since the move"
     );
@@ -171,8 +171,8 @@ fn confirm_undo(changes: Option<&Changes>, options: &Options, is_migrated: bool)
         None => say!("What Docker has not taken yet is given up."),
     }
     let prompt = match is_migrated {
-        true => "Docker restarts. All containers of this host stop, and start again. Go on?",
-        false => "Go on?",
+        true => "Docker restarts. All containers of this host stop, and start again. Continue?",
+        false => "Continue?",
     };
     confirm(options.consent.yes, prompt)
 }
@@ -207,7 +207,7 @@ impl Changes {
         } else {
             let remaining: Vec<String> = remaining.iter().map(Step::to_string).collect();
             say!(
-                "These steps did not give exactly what Skep had. Look at the result: {}",
+                "These steps did not give exactly what Skep had. Check the result: {}",
                 remaining.join(", ")
             );
         }

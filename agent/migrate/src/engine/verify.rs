@@ -18,7 +18,7 @@ use crate::core::baseline::{Baseline, Inventories};
 
 /// How long tasks may take to start and to become healthy.
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
-pub const FAILED: &str = "not everything runs as before. `skep migrate status` says why, and `skep migrate run` compares again. \
+pub const FAILED: &str = "not everything runs as before. `skep migrate status` shows why, and `skep migrate run` compares again. \
                           Volumes and images stay protected from pruning until that passes, or until `skep migrate release`";
 pub const PASSED: &str =
     "All tasks that ran before run again, with their mounts and on the hosts with their data.";

@@ -14,10 +14,12 @@ const SNAPSHOT_DIR: &str = "raft/snap-v3-encrypted";
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmDirError {
     #[error(
-        "{0} has no {KEY_FILE}: it is not the folder /var/lib/docker/swarm of a node of Docker Swarm, nor a copy of it"
+        "{0} has no {KEY_FILE}: it is not the directory /var/lib/docker/swarm of a node of Docker Swarm, nor a copy of it"
     )]
     NoSwarm(PathBuf),
-    #[error("{0} has no log in {WAL_DIR}: it is the folder of a worker. Only managers have the swarm's data")]
+    #[error(
+        "{0} has no log in {WAL_DIR}: it is the directory of a worker. Only managers have the swarm's data"
+    )]
     Worker(PathBuf),
     #[error("read {0}")]
     Read(PathBuf, #[source] io::Error),

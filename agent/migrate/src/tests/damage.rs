@@ -61,7 +61,7 @@ fn records_may_be_sealed_with_the_pending_key() {
 }
 
 #[test]
-fn a_change_that_no_majority_confirmed_is_named_and_taken_only_on_request() {
+fn uncommitted_change_is_reported_and_applied_only_on_request() {
     for engine in ENGINES {
         let files = Recording::new(engine, "three-without-quorum").files();
         for (rule, count) in [(UnconfirmedPolicy::Skip, 2), (UnconfirmedPolicy::Apply, 3)] {
@@ -74,15 +74,15 @@ fn a_change_that_no_majority_confirmed_is_named_and_taken_only_on_request() {
 }
 
 #[test]
-fn a_torn_end_costs_only_the_last_record() {
+fn torn_tail_loses_only_last_record() {
     let recording = Recording::new("debian-12", "one");
     let mut files = recording.files();
-    let whole = recording.open(&files).unwrap();
+    let intact = recording.open(&files).unwrap();
     let log = &mut files.logs[0].bytes;
     let end = log.iter().rposition(|byte| *byte != 0).unwrap();
     log[end - 1..].fill(0);
     let torn = recording.open(&files).unwrap();
-    assert!(torn.objects.keys().eq(whole.objects.keys()));
+    assert!(torn.objects.keys().eq(intact.objects.keys()));
     assert!(
         torn.warnings[0].contains("is damaged or cut off at byte"),
         "{:?}",
@@ -91,7 +91,7 @@ fn a_torn_end_costs_only_the_last_record() {
 }
 
 #[test]
-fn a_snapshot_alone_gives_the_swarm_of_its_time() {
+fn snapshot_loads_without_wal() {
     let recording = Recording::new("debian-12", "two-locked");
     let mut files = recording.files();
     files.logs.clear();
@@ -132,7 +132,7 @@ impl SeededRng {
 }
 
 #[test]
-fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
+fn corrupt_files_yield_error_warning_or_same_state() {
     let mut refused = 0;
     let mut doubted = 0;
     for (number, recording) in Recording::all()
@@ -141,7 +141,7 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
     {
         let files = recording.files();
         let mut dice = SeededRng(number as u64);
-        let whole = recording.open(&files).unwrap();
+        let intact = recording.open(&files).unwrap();
         for round in 0..25 {
             let mut files = files.clone();
             let others = files
@@ -156,7 +156,7 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
                 refused += 1;
                 continue;
             };
-            let is_same = store.objects == whole.objects;
+            let is_same = store.objects == intact.objects;
             assert!(
                 is_same || !store.warnings.is_empty(),
                 "{recording:?}, round {round}"
@@ -175,14 +175,14 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
 /// Checksums and encryption keep damaged data from the object decoders. A newer Engine could still write
 /// anything.
 #[test]
-fn no_content_of_an_object_causes_a_panic() {
+fn corrupt_objects_do_not_panic() {
     let recording = Recording::new("debian-13", "three");
-    let whole = recording.open(&recording.files()).unwrap();
+    let intact = recording.open(&recording.files()).unwrap();
     let mut dice = SeededRng(0);
     let mut losses = 0;
     for _ in 0..100 {
         let mut store = Store::default();
-        store.objects = whole.objects.clone();
+        store.objects = intact.objects.clone();
         for object in store.objects.values_mut() {
             if dice.below(4) == 0 {
                 dice.damage(object);

@@ -87,18 +87,18 @@ fn a_task_with_any_data_starts_on_its_paused_host() {
     device.volume.driver.options = options.map(|(key, value)| (key.into(), value.into())).into();
     for mount in [bind("/srv/db", false), bind("/srv/site", true), device, volume] {
         let old = with_mount(mount.clone());
-        let whole = migrate_on(&old, "host1").backup.state;
-        let hosts = data_hosts(whole.service_named("far").unwrap(), &whole, &old.tasks);
+        let full = migrate_on(&old, "host1").backup.state;
+        let hosts = data_hosts(full.service_named("far").unwrap(), &full, &old.tasks);
         assert_eq!(hosts, BTreeSet::from([id(&old, "host4")]), "{mount:?}");
-        let mut stepwise = without_services(&whole);
-        let ids = whole.services.keys().cloned().collect();
-        for change in import(&whole, &stepwise, &ids, ImportScope::Needed)
+        let mut stepwise = without_services(&full);
+        let ids = full.services.keys().cloned().collect();
+        for change in import(&full, &stepwise, &ids, ImportScope::Needed)
             .unwrap()
             .changes
         {
             assert_eq!(apply(&mut stepwise, change).rejection, None);
         }
-        for mut state in [whole, stepwise] {
+        for mut state in [full, stepwise] {
             assert_eq!(settle(&mut state), ["far@"], "{mount:?}");
             admit(&mut state, &old, "host4");
             assert_eq!(settle(&mut state), ["far@host4"], "{mount:?}");
@@ -164,7 +164,7 @@ fn a_task_with_data_is_scheduled_before_other_tasks() {
 }
 
 #[test]
-fn the_pin_of_a_bind_mount_outlasts_early_failures_and_then_ends() {
+fn bind_mount_pin_survives_early_failures_then_expires() {
     let mut state = migrated(&with_mount(bind("/srv/db", false)));
     assert_eq!(settle(&mut state), ["far@host4"]);
     assert_eq!(fail(&mut state, NOW + 60 * SECOND), ["far@host4"]);

@@ -162,12 +162,12 @@ fn a_service_moves_before_its_last_host_does() {
 }
 
 #[test]
-fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
+fn ports_are_forwarded_to_swarm_running_entire_group() {
     let (docker, _) = swarm(&["web stack:s mesh:80", "api stack:s", "db host:5432"]);
-    let places = |pairs: &[(&str, &str)]| {
+    let placements = |pairs: &[(&str, &str)]| {
         ServiceNodes::from_iter(pairs.iter().map(|(id, hosts)| (id.to_string(), ids(hosts))))
     };
-    let before = places(&[("web", "m1"), ("api", "m1"), ("db", "w2 m2")]);
+    let before = placements(&[("web", "m1"), ("api", "m1"), ("db", "w2 m2")]);
     let addresses = BTreeMap::from_iter(
         docker
             .nodes
@@ -194,7 +194,7 @@ fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
         let skep = Side {
             state: &skep,
             hosts: ids("w1"),
-            service_nodes: places(&[("web", "w1")]),
+            service_nodes: placements(&[("web", "w1")]),
         };
         let ports = forwarding_table(&addresses, &docker, &skep, &before).ports;
         let hosts = |all: &BTreeSet<std::net::Ipv4Addr>| {
@@ -215,20 +215,20 @@ fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
 fn imported_services_are_planned_like_those_of_a_rescue() {
     for engine in ENGINES {
         let old = Recording::new(engine, "three").old();
-        let mut whole = migrate_on(&old, "host1").backup.state;
-        let mut state = without_services(&whole);
-        let all: BTreeSet<String> = whole.services.keys().cloned().collect();
+        let mut full = migrate_on(&old, "host1").backup.state;
+        let mut state = without_services(&full);
+        let all: BTreeSet<String> = full.services.keys().cloned().collect();
         for (id, rest) in all
             .iter()
             .map(|id| (ids(id), ImportScope::Needed))
             .chain([(ids(""), ImportScope::All)])
         {
-            for change in import(&whole, &state, &id, rest).unwrap().changes {
+            for change in import(&full, &state, &id, rest).unwrap().changes {
                 assert_eq!(apply(&mut state, change).rejection, None);
             }
         }
         assert!(
-            import(&whole, &state, &all, ImportScope::All)
+            import(&full, &state, &all, ImportScope::All)
                 .unwrap()
                 .changes
                 .is_empty()
@@ -249,12 +249,9 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
                 .map(|own| (own.id.clone(), own.spec.clone()));
             (Vec::from_iter(services), Vec::from_iter(payloads))
         };
-        assert!(kept(&state) == kept(&whole));
-        let mut again = whole.clone();
-        let mut service = again
-            .services
-            .edit(whole.services.keys().next().unwrap())
-            .unwrap();
+        assert!(kept(&state) == kept(&full));
+        let mut again = full.clone();
+        let mut service = again.services.edit(full.services.keys().next().unwrap()).unwrap();
         service.id = "deployed again".to_string();
         let refusal = ImportError::OnBothSides(service.spec.name.clone());
         drop(service);
@@ -262,7 +259,7 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
             import(&again, &state, &all, ImportScope::Needed).err(),
             Some(refusal)
         );
-        assert_eq!(settle(&mut state), settle(&mut whole));
+        assert_eq!(settle(&mut state), settle(&mut full));
     }
 }
 

@@ -74,7 +74,7 @@ pub fn open_session(state: &mut ClusterState, id: &str) {
 }
 
 #[test]
-fn what_ran_starts_and_what_had_finished_does_not() {
+fn running_tasks_restart_and_completed_tasks_do_not() {
     for engine in ENGINES {
         let mut state = migrate_on(&Recording::new(engine, "one").old(), "host1")
             .backup
@@ -100,7 +100,7 @@ fn a_task_waits_for_the_host_with_its_volume() {
 }
 
 #[test]
-fn an_awaited_node_is_taken_once_and_only_by_its_token() {
+fn awaited_node_joins_once_and_only_with_its_token() {
     let old = Recording::new("debian-12", "three").old();
     let mut state = migrate_on(&old, "host1").backup.state;
     let host4 = node_named(&old, "host4").unwrap();

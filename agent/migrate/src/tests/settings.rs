@@ -21,7 +21,7 @@ fn text(value: &Value) -> &str {
 }
 
 #[test]
-fn services_are_what_dockers_api_showed() {
+fn services_match_docker_api() {
     for recording in Recording::all() {
         let Translation { backup, notes, .. } = migrate_on(&recording.old(), "host1");
         let shown = recording.api("services");
@@ -33,10 +33,10 @@ fn services_are_what_dockers_api_showed() {
         assert_eq!(
             lines(&notes.left_behind),
             [
-                "[services] service windows: Skep does not support the isolation of Windows containers; the whole service is left behind"
+                "[services] service windows: Skep does not support the isolation of Windows containers; the entire service is left behind"
             ]
         );
-        // No host was asked for the volume of this service, which has no tasks.
+        // No host was queried for the volume of this service, which has no tasks.
         let is_expected = |note: &String| note.starts_with("[data] service newer:");
         assert!(lines(&notes.uncertainties).iter().all(is_expected), "{notes:?}");
         for shown in list(&shown)
@@ -207,7 +207,7 @@ fn a_setting_of_a_newer_engine_is_named() {
     assert!(
         other_condition.notes.left_behind[0]
             .text
-            .ends_with("RestartPolicy, field 1); the whole service is left behind")
+            .ends_with("RestartPolicy, field 1); the entire service is left behind")
     );
     assert!(other_condition.backup.state.service_named("db").is_none());
 }
@@ -221,7 +221,7 @@ fn a_service_is_left_behind_with_its_secret() {
                 .left_behind
         ),
         [
-            "[objects] secret bytes: Skep does not support secret drivers; the whole secret is left behind",
+            "[objects] secret bytes: Skep does not support secret drivers; the entire secret is left behind",
             "[services] service shop_web: it needs secret bytes, which is left behind"
         ]
     );
@@ -243,7 +243,7 @@ fn firewalls() -> Vec<firewall::HostRules> {
 }
 
 #[test]
-fn rules_in_docker_user_and_answers_become_labels() {
+fn docker_user_rules_and_allow_options_become_labels() {
     let old = Recording::new("debian-12", "one").old();
     let with = |options: &[&str]| {
         let start = TranslateOptions {
@@ -253,7 +253,7 @@ fn rules_in_docker_user_and_answers_become_labels() {
         };
         translate(&old, &start)
     };
-    for (options, expected, is_answered) in [
+    for (options, expected, is_resolved) in [
         (&[][..], ["10.0.0.0/8", "10.0.0.0/8"], false),
         (&["shop_web=all"][..], ["10.0.0.0/8,192.0.2.7", "all"], true),
         (&["10.2.0.0/16", "shop_web=all"][..], ["10.2.0.0/16", "all"], true),
@@ -265,7 +265,7 @@ fn rules_in_docker_user_and_answers_become_labels() {
             [of_swarm, of_web].map(|labels| labels["skep.ingress.allow"].as_str()),
             expected
         );
-        assert_eq!(firewall.unresolved.is_empty(), is_answered);
+        assert_eq!(firewall.unresolved.is_empty(), is_resolved);
     }
     assert_eq!(
         with(&["shop=all"]).err(),
@@ -275,7 +275,7 @@ fn rules_in_docker_user_and_answers_become_labels() {
 }
 
 #[test]
-fn the_plan_says_what_moves() {
+fn plan_lists_migrated_objects() {
     let mut old = Recording::new("debian-12", "three").old();
     (old.cluster.id, old.last_changed_at) = ("ID".to_string(), 0);
     let start = TranslateOptions {
@@ -310,7 +310,7 @@ fn a_service_with_an_unknown_label_is_migrated_with_a_warning() {
 }
 
 #[test]
-fn of_two_networks_with_one_subnet_the_used_one_is_kept() {
+fn subnet_conflict_keeps_network_in_use() {
     let mut old = Recording::new("debian-12", "one").old();
     let mut unused = old
         .networks

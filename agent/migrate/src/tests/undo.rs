@@ -140,7 +140,7 @@ fn a_scope_leaves_other_stacks_alone() {
 }
 
 #[test]
-fn what_had_finished_does_not_run_again_and_what_ran_does() {
+fn undo_restarts_only_unfinished_tasks() {
     let (skep, mut old) = both("one");
     remove_from_docker(&mut old, "job");
     remove_from_docker(&mut old, "once");
@@ -192,7 +192,7 @@ fn a_service_stays_with_its_volume_and_its_node() {
 }
 
 #[test]
-fn what_only_skep_has_is_named_and_not_written() {
+fn skep_only_features_are_reported_and_not_written() {
     let (mut skep, old) = both("one");
     let mut own = skep.secrets.values().next().unwrap().as_ref().clone();
     own.spec.name = "skep-backup-key".to_string();

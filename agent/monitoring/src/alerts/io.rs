@@ -27,9 +27,9 @@ const REDACT_WINDOW: usize = 8;
 pub enum PostError {
     #[error(transparent)]
     Web(#[from] HttpError),
-    #[error("make the message")]
+    #[error("build the message")]
     Message(#[from] serde_json::Error),
-    #[error("it answered {status}{}", with_colon(.text))]
+    #[error("it returned {status}{}", with_colon(.text))]
     Refused { status: StatusCode, text: String },
 }
 
@@ -112,20 +112,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_give_away_neither_the_address_nor_the_token() {
+    fn response_excerpt_redacts_url_and_token() {
         let webhook = Webhook {
             url: "https://hooks.example.com/services/abc?key=k3y5&silent=1".to_string(),
             token: Some("0123456789/abcdefghij".to_string()),
             after: 1,
         };
-        for (answer, shown) in [
+        for (response, shown) in [
             ("Cannot POST /services/abc\n<br>", "Cannot POST /... <br>"),
             ("bad key k3y5, error 1", "bad key ..., error 1"),
             ("got Bearer 0123456789/abcdefghij.", "got Bearer ...."),
             (r#"{"token":"0123456789\/abcdefghij"}"#, r#"{"token":"...\..."}"#),
             ("0123456789/a is unknown", "... is unknown"),
         ] {
-            assert_eq!(response_excerpt(answer, &webhook), shown);
+            assert_eq!(response_excerpt(response, &webhook), shown);
         }
     }
 }

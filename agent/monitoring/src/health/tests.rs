@@ -12,17 +12,17 @@ use super::*;
 
 const DAY: i64 = 24 * 3600;
 
-fn expiry_faults(stock: &Inventory) -> Vec<String> {
+fn expiry_issues(inventory: &Inventory) -> Vec<String> {
     let facts = Observations {
-        certificates: certificates(stock),
+        certificates: certificates(inventory),
         ..Observations::default()
     };
-    let faults = all(&ClusterState::default(), &facts).into_iter();
-    faults.map(|fault| fault.finding.text).collect()
+    let issues = all(&ClusterState::default(), &facts).into_iter();
+    issues.map(|issue| issue.finding.text).collect()
 }
 
 #[test]
-fn a_certificate_that_ends_is_named() {
+fn reports_expiring_certificate() {
     let stored = |title: &str, not_after: i64, acme: Option<&str>| StoredCertificate {
         id: title.into(),
         name: title.into(),
@@ -44,7 +44,7 @@ fn a_certificate_that_ends_is_named() {
         names: from_title("a.example.com"),
         progress: Progress::new("https://ca").failed("port 80 is closed", 0, None),
     };
-    let stock = Inventory {
+    let inventory = Inventory {
         certificates: vec![
             stored("a.example.com", 5 * DAY, Some("https://ca")),
             stored("b.example.com", -DAY, None),
@@ -57,27 +57,27 @@ fn a_certificate_that_ends_is_named() {
     };
     // Once the wildcard certificate exists, it covers the other names, too.
     let only = |range: std::ops::Range<usize>| Inventory {
-        certificates: stock.certificates[range].to_vec(),
-        ..stock.clone()
+        certificates: inventory.certificates[range].to_vec(),
+        ..inventory.clone()
     };
     assert_eq!(
-        expiry_faults(&only(0..3)),
+        expiry_issues(&only(0..3)),
         [
             "the certificate for a.example.com expires in 5 days, and ordering a new one fails: port 80 is closed",
             "the certificate for b.example.com has expired"
         ]
     );
-    assert!(expiry_faults(&only(3..5)).is_empty(), "there is a newer one");
+    assert!(expiry_issues(&only(3..5)).is_empty(), "there is a newer one");
 }
 
-fn fault(id: &str, node: &str) -> HealthIssue {
+fn issue(id: &str, node: &str) -> HealthIssue {
     HealthIssue::new(node, Finding::warning(id, format!("{id} {node}"), ""))
 }
 
 #[test]
-fn a_hundred_dead_nodes_leave_room_for_other_faults() {
-    let down = (0..100).map(|number| fault("node-down", &number.to_string()));
-    let found = to_findings(down.chain([fault("service", "web")]).collect(), "own");
+fn many_down_nodes_do_not_hide_other_issues() {
+    let down = (0..100).map(|number| issue("node-down", &number.to_string()));
+    let found = to_findings(down.chain([issue("service", "web")]).collect(), "own");
     let texts: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
     assert_eq!(
         texts[MAX_LISTED_NODES - 1..],
@@ -86,7 +86,7 @@ fn a_hundred_dead_nodes_leave_room_for_other_faults() {
 }
 
 #[test]
-fn a_node_does_not_quote_itself() {
-    let faults = vec![fault("node", "n1"), fault("disk-full", "n1"), fault("node", "n2")];
-    assert_eq!(to_findings(faults, "n1"), [fault("node", "n2").finding]);
+fn findings_omit_issues_of_local_node() {
+    let issues = vec![issue("node", "n1"), issue("disk-full", "n1"), issue("node", "n2")];
+    assert_eq!(to_findings(issues, "n1"), [issue("node", "n2").finding]);
 }

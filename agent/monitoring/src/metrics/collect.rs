@@ -59,7 +59,7 @@ pub async fn node(source: &Collector) -> node::NodeMetrics {
         process,
         overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
         certificate: context.identity.borrow().claims().map(|names| Validity {
-            begin: names.issued,
+            start: names.issued,
             end: names.not_after,
         }),
         ..node::NodeMetrics::default()

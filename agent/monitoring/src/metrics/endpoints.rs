@@ -62,7 +62,8 @@ impl Collector {
 
     async fn swarm(&self) -> Result<TextEncoder, String> {
         let manager = self.context.manager();
-        let manager = manager.ok_or("this node is not a manager: ask one for the metrics of the swarm\n")?;
+        let manager =
+            manager.ok_or("this node is not a manager: scrape a manager for the swarm's metrics\n")?;
         let state = manager.state().borrow().clone();
         let counters = &mut *self.counters.lock().await;
         let facts = collect::swarm(self, &manager, &state, counters);

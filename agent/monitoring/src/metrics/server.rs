@@ -114,7 +114,7 @@ async fn serve_connection<F: Future<Output = HttpResponse>>(
         .max_buf_size(MAX_HEADER_SIZE)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
-        Err(_) = timeout(FIRST_REQUEST_TIMEOUT, request_received.notified()) => tracing::debug!("a client of the metrics asked nothing"),
+        Err(_) = timeout(FIRST_REQUEST_TIMEOUT, request_received.notified()) => tracing::debug!("a metrics client sent no request"),
         ended = connection => if let Err(error) = ended {
             tracing::debug!(error = %chain(&error), "a client of the metrics left");
         },

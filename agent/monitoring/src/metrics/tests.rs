@@ -85,7 +85,7 @@ fn measure() -> NodeUsageStats {
 }
 
 #[test]
-fn a_node_says_this() {
+fn node_metrics_match_golden() {
     let mut usage = Usage::default();
     let service = |_: &str| Some("web");
     // Earlier usage is excluded, and a new task counts from its start.
@@ -119,7 +119,7 @@ fn a_node_says_this() {
         overlay: [Some(passed), None],
         active_floating_ips: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],
         certificate: Some(Validity {
-            begin: 1_790_000_000,
+            start: 1_790_000_000,
             end: 1_800_000_000,
         }),
         process: ProcessStats {
@@ -192,7 +192,7 @@ fn with_task(state: &mut ClusterState, id: &str, is: TaskState) {
 }
 
 #[test]
-fn a_manager_says_this_of_the_swarm() {
+fn swarm_metrics_match_golden() {
     let mut state = state();
     let mut backup = Service {
         id: "b".to_string(),
@@ -257,7 +257,7 @@ fn a_manager_says_this_of_the_swarm() {
 }
 
 #[test]
-fn boards_for_cadvisor_get_this() {
+fn cadvisor_metrics_match_golden() {
     let labels = [
         ("com.docker.swarm.service.name", "web"),
         ("com.docker.swarm.node.id", "n1"),
@@ -303,7 +303,7 @@ fn boards_for_cadvisor_get_this() {
 }
 
 #[test]
-fn the_swarm_may_read_and_strangers_may_not() {
+fn only_swarm_members_may_scrape() {
     let peer = |id: &str, underlay: &str| PeerAssignment {
         node_id: id.to_string(),
         hostname: id.to_string(),

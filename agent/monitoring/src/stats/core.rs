@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_groups() {
+    fn parses_cgroup_stats() {
         assert_eq!(
             parse_value("usage_usec 15\nuser_usec 3\n", "usage_usec"),
             Some(15)
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_the_host() {
+    fn parses_host_stats() {
         let stat = "cpu  10 1 5 900 30 2 3 4 0 0\ncpu0 5 1 2 450 15 1 1 2 0 0\ncpu1 5 0 3 450 15 1 2 2 0 0\nctxt 9\n";
         assert_eq!(parse_cpu_ticks(stat), (2, 21));
         let dev = " face |bytes\n    lo: 99 1 0 0 0 0 0 0 99 1 0 0 0 0 0 0\n  eth0: 5 1 0 0 0 0 0 0 7 2 0 0 0 0 0 0\n";

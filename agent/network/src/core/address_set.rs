@@ -201,7 +201,7 @@ mod tests {
     /// Compares the operations with those on bits, for all subsets of the last six IPv6 addresses, where sums
     /// overflow.
     #[test]
-    fn operations_agree_with_those_on_bits() {
+    fn set_operations_match_bitmap_model() {
         let set = |bits: u8| {
             let members = (0..6u8).filter(|bit| bits & (1u8 << bit) != 0);
             AddressSet::from_networks(

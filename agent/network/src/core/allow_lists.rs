@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_task_that_stays_says_who_may_connect() {
+    fn allow_list_comes_from_the_running_task() {
         let items = [
             task("a", TaskState::Shutdown, &[]),
             task("b", TaskState::Running, &["10.0.0.0/8", "fd00::/8"]),

@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_names_only_the_networks_that_changed() {
+    fn update_contains_only_changed_networks() {
         let table = |networks| DenyTable::new(&sample_rules(networks), &Tables::default());
         let first = table(&["192.0.2.1", "192.0.2.2", "2001:db8::/32"]);
         let (mut installed, scripts) = InstalledTable::create(TABLES[0], &first);

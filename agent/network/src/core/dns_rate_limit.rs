@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_there_for_the_families_in_use() {
+    fn limits_cover_address_families_in_use() {
         let address = IpAddr::from([192, 0, 2, 1]);
         let text = script(&BTreeSet::from([address]));
         assert!(

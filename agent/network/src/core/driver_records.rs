@@ -24,7 +24,7 @@ use crate::core::links::NAME_PREFIX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     #[error(
-        "networks of driver skep are made by Skep: use `docker network create --driver overlay` on Skep's socket"
+        "networks of driver skep are created by Skep: use `docker network create --driver overlay` on Skep's socket"
     )]
     NotAnOverlay,
     #[error("network {network} has {what} {value:?}, which is not valid")]
@@ -33,7 +33,7 @@ pub enum RequestError {
         what: &'static str,
         value: String,
     },
-    #[error("network {0} is unknown to skep: remove it and let Skep make it again")]
+    #[error("network {0} is unknown to skep: remove it and let Skep recreate it")]
     UnknownNetwork(String),
     #[error("endpoint {0} is unknown to skep")]
     UnknownEndpoint(String),
@@ -460,7 +460,7 @@ impl DriverRecords {
 }
 
 /// Returns the destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. The
-/// placeholder is needed because Engine 28 fails to start a container whose driver asks for `::/0` itself.
+/// placeholder is needed because Engine 28 fails to start a container whose driver requests `::/0` itself.
 /// The address is in the discard prefix (RFC 6666).
 pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()

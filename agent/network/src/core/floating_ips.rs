@@ -250,77 +250,81 @@ mod tests {
         })
     }
 
-    fn home(address: &str, interface: &str) -> (Placement, Vec<String>) {
+    fn placement(address: &str, interface: &str) -> (Placement, Vec<String>) {
         let items = items(address, interface, &[1, 2, 3]);
-        let (mut homes, problems) = placements(&items, &snapshot(), IpAddr::from([10, 0, 0, 1]), 1);
-        (homes.remove(&9).unwrap(), problems)
+        let (mut placed, problems) = placements(&items, &snapshot(), IpAddr::from([10, 0, 0, 1]), 1);
+        (placed.remove(&9).unwrap(), problems)
     }
 
     #[test]
-    fn the_interface_of_the_subnet_is_taken() {
-        let (home, problems) = home("192.168.50.100/24", "");
-        let interface = home.interface.unwrap();
+    fn selects_interface_by_subnet() {
+        let (placement, problems) = placement("192.168.50.100/24", "");
+        let interface = placement.interface.unwrap();
         assert_eq!(problems, [""; 0]);
-        assert_eq!(home.address, IpAddr::from([192, 168, 50, 100]));
+        assert_eq!(placement.address, IpAddr::from([192, 168, 50, 100]));
         assert_eq!((interface.index, interface.route), (3, None));
         assert_eq!(interface.local_address, Some(Ipv4Addr::new(192, 168, 50, 1)));
         assert_eq!(interface.router, Some(Ipv4Addr::new(192, 168, 50, 254)));
     }
 
     #[test]
-    fn an_unknown_subnet_goes_to_the_data_path_with_a_route() {
-        let interface = home("172.20.0.9/16", "").0.interface.unwrap();
+    fn unknown_subnet_uses_data_path_interface_with_route() {
+        let interface = placement("172.20.0.9/16", "").0.interface.unwrap();
         assert_eq!(interface.name, "eth0");
         assert_eq!(interface.route, Some("172.20.0.0/16".parse().unwrap()));
         // A single address names no subnet.
-        assert_eq!(home("172.20.0.9", "").0.interface.unwrap().route, None);
+        assert_eq!(placement("172.20.0.9", "").0.interface.unwrap().route, None);
     }
 
     #[test]
-    fn a_single_address_goes_to_the_interface_on_which_it_arrives() {
+    fn host_address_uses_its_inbound_interface() {
         for (address, name) in [
             ("203.0.113.7/32", "eth1"),
             ("192.168.50.7/32", "eth1"),
             ("10.9.0.7/32", "eth0"),
         ] {
-            assert_eq!(home(address, "").0.interface.unwrap().name, name, "{address}");
+            assert_eq!(
+                placement(address, "").0.interface.unwrap().name,
+                name,
+                "{address}"
+            );
         }
     }
 
     #[test]
-    fn a_routed_ipv6_address_goes_to_the_interface_of_the_ipv6_default_route() {
+    fn routed_ipv6_address_uses_default_route_interface() {
         let mut snapshot = snapshot();
         snapshot.links.push(link(5, "eth3", &["2001:db8:1::1/64"]));
         snapshot.default_routes_v6 = [5].into();
         let items = items("2001:db8:2::7/128", "", &[1, 2, 3]);
-        let (homes, _) = placements(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
-        assert_eq!(homes[&9].interface.as_ref().unwrap().name, "eth3");
+        let (placed, _) = placements(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
+        assert_eq!(placed[&9].interface.as_ref().unwrap().name, "eth3");
     }
 
     #[test]
-    fn replies_wait_for_the_provider_unless_the_previous_holder_is_dead() {
-        let mut home = home("203.0.113.7/32", "").0;
+    fn replies_wait_for_provider_unless_previous_node_is_dead() {
+        let mut placement = placement("203.0.113.7/32", "").0;
         let held = LeaseStatus {
             holder: Some(2),
             since_unix_ms: 0,
             previous: Some(1),
             reason: skep_failover::Reason::HandedOver(1),
         };
-        assert!(!home.awaits_provider(&held, &[].into()));
-        home.unconfirmed = [1, 2].into();
-        assert!(home.awaits_provider(&held, &[].into()));
-        assert!(!home.awaits_provider(&held, &[1].into()));
-        home.unconfirmed = [1].into();
-        assert!(!home.awaits_provider(&held, &[].into()));
+        assert!(!placement.awaits_provider(&held, &[].into()));
+        placement.unconfirmed = [1, 2].into();
+        assert!(placement.awaits_provider(&held, &[].into()));
+        assert!(!placement.awaits_provider(&held, &[1].into()));
+        placement.unconfirmed = [1].into();
+        assert!(!placement.awaits_provider(&held, &[].into()));
     }
 
     #[test]
-    fn a_named_interface_wins_and_is_missed() {
-        let interface = home("192.168.50.100/24", "eth2").0.interface.unwrap();
+    fn configured_interface_wins_and_is_reported_if_missing() {
+        let interface = placement("192.168.50.100/24", "eth2").0.interface.unwrap();
         assert_eq!((interface.index, interface.local_address), (4, None));
         // The route to the subnet goes through eth1. A second route would split the subnet.
         assert_eq!(interface.route, None);
-        let (missing, problems) = home("192.168.50.100/24", "eth7");
+        let (missing, problems) = placement("192.168.50.100/24", "eth7");
         assert_eq!(missing.interface, None);
         assert_eq!(
             problems,
@@ -330,8 +334,8 @@ mod tests {
 
     #[test]
     fn an_ipv6_address_needs_an_interface_with_ipv6() {
-        let (home, problems) = home("2001:db8::100/64", "eth1");
-        assert_eq!(home.interface, None);
+        let (placement, problems) = placement("2001:db8::100/64", "eth1");
+        assert_eq!(placement.interface, None);
         assert_eq!(
             problems,
             ["this node cannot hold floating IP 2001:db8::100: eth1 has no IPv6"]
@@ -339,20 +343,20 @@ mod tests {
     }
 
     #[test]
-    fn entries_say_where_the_address_is() {
+    fn entries_match_placements() {
         let snapshot = snapshot();
-        let (homes, _) = placements(
+        let (placed, _) = placements(
             &items("192.168.50.100/24", "eth7", &[1, 2]),
             &snapshot,
             IpAddr::from([10, 0, 0, 1]),
             2,
         );
-        assert!(homes[&9].is_two_node);
+        assert!(placed[&9].is_two_node);
         let expected = IngressEntry {
             address: IpAddr::from([192, 168, 50, 100]),
             ifindex: 0,
             dedicated: false,
         };
-        assert_eq!(entries(&homes), [expected]);
+        assert_eq!(entries(&placed), [expected]);
     }
 }

@@ -44,11 +44,11 @@ impl FlowPressure {
             .is_some_and(|at| now < at + EVICTION_WARNING_DURATION)
         {
             format!(
-                "the table of connections was full lately (it holds {limit}), so idle connections were ended to make room"
+                "the table of connections was full recently (it holds {limit}), so idle connections were evicted"
             )
         } else if self.is_nearly_full {
             format!(
-                "the table of connections is nearly full (it holds {limit}); in a full table, idle connections are ended"
+                "the table of connections is nearly full (it holds {limit}); in a full table, idle connections are evicted"
             )
         } else {
             return None;
@@ -63,15 +63,15 @@ mod tests {
 
     #[test]
     fn the_warning_comes_early_and_does_not_flap() {
-        let mut crowding = FlowPressure::default();
-        for (second, established, evicted, said) in [
+        let mut pressure = FlowPressure::default();
+        for (second, established, evicted, expected) in [
             (0, 790, 0, None),
             (10, 800, 0, Some("is nearly full")),
             (20, 750, 0, Some("is nearly full")),
             (30, 690, 0, None),
             (40, 750, 0, None),
-            (50, 940, 60, Some("was full lately")),
-            (640, 0, 0, Some("was full lately")),
+            (50, 940, 60, Some("was full recently")),
+            (640, 0, 0, Some("was full recently")),
             (650, 0, 0, None),
         ] {
             let report = FlowReport {
@@ -80,12 +80,12 @@ mod tests {
                 limit: 1000,
                 ..FlowReport::default()
             };
-            let text = crowding
+            let text = pressure
                 .update(&report, Duration::from_secs(second))
                 .map(|problem| problem.text);
-            assert_eq!(text.is_some(), said.is_some(), "{second}: {text:?}");
+            assert_eq!(text.is_some(), expected.is_some(), "{second}: {text:?}");
             assert!(
-                text.unwrap_or_default().contains(said.unwrap_or_default()),
+                text.unwrap_or_default().contains(expected.unwrap_or_default()),
                 "{second}"
             );
         }

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn mtu_leaves_room_for_the_outer_headers() {
+    fn mtu_accounts_for_outer_headers() {
         assert_eq!(overlay_mtu(1500, IpAddr::from([192, 0, 2, 1])), 1450);
         assert_eq!(overlay_mtu(1500, "2001:db8::1".parse().unwrap()), 1430);
     }

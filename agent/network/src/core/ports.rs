@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_ports_make_few_words() {
+    fn many_ports_are_summarized() {
         let ports = (50_000..=u16::MAX)
             .chain([80, 80, 443])
             .map(|port| (port, "busy"));

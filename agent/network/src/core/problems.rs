@@ -4,7 +4,7 @@
 use skep_model::api::finding::{Finding, Severity};
 
 /// The remedy for problems that only the agent can fix, or that the agent's log explains in more detail.
-const RETRY_REMEDY: &str = "the agent tries again by itself; see journalctl -u skep";
+const RETRY_REMEDY: &str = "the agent retries automatically; see journalctl -u skep";
 
 pub const PORT_REMEDY: &str = "stop what has the port (ss -tulnp names it), or publish another one";
 /// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are

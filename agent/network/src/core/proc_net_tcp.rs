@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     #[cfg(target_endian = "little")]
-    fn what_came_in_and_is_not_over_is_served() {
+    fn finds_open_inbound_connections() {
         let sockets = parse(TCP, TCP6);
         assert_eq!(sockets.listening, BTreeSet::from([80, 8080]));
         assert_eq!(
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_nothing() {
+    fn invalid_input_is_ignored() {
         assert_eq!(parse("", "a b c\n 1: zz:50 x 0A\n"), Sockets::default());
     }
 }

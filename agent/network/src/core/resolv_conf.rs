@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn daemon_json_overrides_the_node_s_file() {
+    fn daemon_json_overrides_host_resolv_conf() {
         let found = defaults(
             "search lan\noptions rotate",
             r#"{"dns": ["9.9.9.9"], "dns-search": ["corp"]}"#,
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn our_resolver_stands_alone() {
+    fn skep_resolver_is_the_only_nameserver() {
         let dns = DnsConfig {
             nameservers: vec!["9.9.9.9".into()],
             search: vec!["shop.example".into()],
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_s_search_domains_are_the_default() {
+    fn search_domains_default_to_those_of_host() {
         let host = defaults("# search no\nsearch lan example.org\noptions edns0 ndots:5\n", "");
         let text = resolv_conf(Ipv4Addr::new(169, 254, 7, 53), &host, None);
         assert_eq!(

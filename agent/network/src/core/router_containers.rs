@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_joins_inside_a_routed_network_closes_it() {
+    fn routed_network_containing_a_node_is_dropped() {
         let mut items = Assignments::single(NetworkAssignment::default());
         items.put(EndpointAssignment {
             addresses: vec!["10.0.1.5/24".parse().unwrap()],

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_is_made_anew_is_not_gone() {
+    fn recreated_table_is_not_a_loss() {
         let end = message(NEW_GENERATION, "");
         let gone = message(DELETED_TABLE, TABLE);
         let back = message(NEW_TABLE, TABLE);
@@ -119,23 +119,23 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_for_our_interfaces_is_missed_in_the_tables_of_others() {
+    fn detects_deleted_skep_rule_in_foreign_table() {
         let end = message(NEW_GENERATION, "");
-        let told =
+        let detects =
             |kind, text: &str| RuleLossDetector::default().read(&[&message(kind, text)[..], &end].concat());
-        assert!(told(DELETED_RULE, "filter\0FORWARD\0skep"));
-        assert!(!told(DELETED_RULE, "filter\0FORWARD\0docker0"));
-        assert!(!told(DELETED_RULE, "skep_dns\0first\0skep"));
-        assert!(told(NEW_TABLE, "firewalld"));
-        assert!(!told(NEW_TABLE, "firewalld_policy_drop"));
+        assert!(detects(DELETED_RULE, "filter\0FORWARD\0skep"));
+        assert!(!detects(DELETED_RULE, "filter\0FORWARD\0docker0"));
+        assert!(!detects(DELETED_RULE, "skep_dns\0first\0skep"));
+        assert!(detects(NEW_TABLE, "firewalld"));
+        assert!(!detects(NEW_TABLE, "firewalld_policy_drop"));
     }
 
     #[test]
-    fn what_is_cut_off_says_nothing() {
-        let whole = message(DELETED_TABLE, TABLE);
-        for length in 0..whole.len() - 4 {
+    fn truncated_message_is_ignored() {
+        let complete = message(DELETED_TABLE, TABLE);
+        for length in 0..complete.len() - 4 {
             let mut losses = RuleLossDetector::default();
-            assert!(!losses.read(&whole[..length]), "{length}");
+            assert!(!losses.read(&complete[..length]), "{length}");
             assert!(!losses.read(&message(NEW_GENERATION, "")), "{length}");
         }
         assert!(!RuleLossDetector::default().read(&[0; 64]));

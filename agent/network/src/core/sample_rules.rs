@@ -196,7 +196,7 @@ mod tests {
     /// nft refuses keywords as names, and new versions add keywords. For example, `tunnel` became a keyword
     /// in 1.1.7.
     #[test]
-    fn no_name_can_become_a_word_of_nft() {
+    fn names_cannot_collide_with_nft_keywords() {
         let scripts = scripts().concat();
         let words: Vec<&str> = scripts.split_whitespace().collect();
         // A declaration begins its line. Within a rule, `set` and `map` are followed by values.
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_rule_is_there() {
+    fn samples_cover_every_rule_kind() {
         let scripts = scripts().concat();
         for rule in [
             "ip daddr 192.0.2.50 tcp dport { 80 } dnat ip to",

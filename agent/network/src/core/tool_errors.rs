@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_reason_is_told_in_one_line() {
+    fn reports_first_error_on_one_line() {
         // This is the output of nft 1.1.7.
         let printed = "/dev/stdin:2:8-13: Error: syntax error, unexpected tunnel\nexpected any of: <string>, last\n\tchain tunnel {\n\
                        \t      ^^^^^^\n/dev/stdin:3:2-5: Error: syntax error, unexpected type\n";

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_those_with_keys() {
+    fn only_nodes_with_keys_are_peers() {
         let items = Assignments::from_iter([peer(1, &[]), peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
         let peers = peers(&items);
         let shown: Vec<String> = peers
@@ -285,13 +285,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_of_one_node() {
+    fn key_shared_by_two_nodes_is_ignored() {
         let items = Assignments::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 2), (1, 4)])]);
         assert_eq!(peers(&items).into_keys().collect::<Vec<_>>(), [key(4)]);
     }
 
     #[test]
-    fn a_replacement_waits_for_all_who_live() {
+    fn key_rotation_waits_for_all_live_peers() {
         let items = Assignments::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
         let sessions = |keys: &[u8]| keys.iter().map(|k| key(*k)).collect();
         assert!(!has_all_sessions(&items, &sessions(&[2]), |_| true));
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_leave_room_for_both_headers() {
+    fn mtus_account_for_both_headers() {
         assert_eq!((device_mtu(1450), encrypted_mtu(1450)), (1440, 1390));
         // 1410 is rounded down to a multiple of 16, because WireGuard's padding would otherwise make the
         // packet too big.
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_ahead_keeps_no_key_pair_for_years() {
+    fn key_from_the_future_still_expires() {
         let now_s = 1_800_000_000;
         let ahead_s = 1_900_000_000;
         let mut keys = Keys::new(&PrivateKey::new([1; 32]), ahead_s);

@@ -1,5 +1,5 @@
 //! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the
-//! client asks for. If the client sends no name, the zones' names are tried instead. If no gateway
+//! client requests. If the client sends no name, the zones' names are tried instead. If no gateway
 //! certificate matches, the node uses its own certificate. A client can check that certificate against the
 //! swarm's authority (`docker swarm ca`).
 
@@ -71,7 +71,7 @@ impl Certificates {
         }
     }
 
-    /// Builds the TLS configuration that all connections share. The certificate is chosen anew for each
+    /// Builds the TLS configuration that all connections share. The certificate is chosen again for each
     /// handshake.
     pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateways_certificate_comes_first_where_it_fits() {
+    fn prefers_matching_gateway_certificate() {
         let (own, own_key) = self_signed("n1");
         let identity = Identity {
             node_id: "n1".to_string(),
@@ -143,10 +143,10 @@ mod tests {
             name: "swarm.lan".to_string(),
         });
         let certificates = Certificates::default();
-        let chosen = |items: &Assignments, asked| {
+        let chosen = |items: &Assignments, server_name| {
             assert_eq!(certificates.sync(&identity, items), None);
             let known = certificates.0.read();
-            known.choose(asked).unwrap().cert[0].clone()
+            known.choose(server_name).unwrap().cert[0].clone()
         };
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(chosen(&items, None), der(&own));

@@ -32,7 +32,7 @@ const SOCKET_NAME: &str = "skep.sock";
 pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), FileError> {
     let path = plugin_dir.join(SOCKET_NAME);
 
-    fs::create_dir_all(plugin_dir).on_file("make the folder of the driver's socket", &path)?;
+    fs::create_dir_all(plugin_dir).on_file("create the directory of the driver's socket", &path)?;
     remove(plugin_dir)?;
     let listener = UnixListener::bind(&path).on_file("bind the driver's socket", &path)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600))

@@ -67,7 +67,7 @@ async fn is_running() -> Result<bool, ToolError> {
         "/org/freedesktop/DBus",
         "org.freedesktop.DBus",
     ];
-    dbus_call("say whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
+    dbus_call("report whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
 }
 
 /// Returns the firewalld zone of Skep's interfaces; empty if they are in no zone.

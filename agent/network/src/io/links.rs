@@ -55,7 +55,7 @@ pub enum LinkError {
         object: String,
         source: rtnetlink::Error,
     },
-    #[error("interface {0} is gone right after it was made")]
+    #[error("interface {0} is gone right after it was created")]
     Vanished(String),
     #[error(
         "VXLAN device {name} holds UDP port {port}: remove it, or give the swarm another --data-path-port"
@@ -399,7 +399,7 @@ impl Links {
             return Ok(());
         };
         match self.handle.link().del(link.index).execute().await {
-            // The interface vanished after the look-up.
+            // The interface vanished after the lookup.
             Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -libc::ENODEV => Ok(()),
             result => result.map_err(netlink_error("remove", &name)),
         }

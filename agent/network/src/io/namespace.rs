@@ -27,9 +27,9 @@ impl Namespace {
     /// # Errors
     /// When the namespace cannot be made, mounted or opened.
     pub fn open(path: &Path) -> Result<Self, FileError> {
-        let is_mounted = exists(path).on_file("look at the network namespace", path)?;
+        let is_mounted = exists(path).on_file("inspect the network namespace", path)?;
         if !is_mounted {
-            create(path).on_file("make the network namespace", path)?;
+            create(path).on_file("create the network namespace", path)?;
         }
         let file = File::open(path).on_file("open the network namespace", path)?;
         Ok(Self {

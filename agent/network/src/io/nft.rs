@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refusal_is_told_although_the_rules_were_not_read() {
+    async fn nft_error_is_reported_when_input_is_unread() {
         let mut refuses = Command::new("sh");
         refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
         let more_than_a_pipe_holds = "#".repeat(2 << 20);

@@ -146,29 +146,29 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn ports_do_not_take_all_files() {
+    fn port_guards_do_not_exhaust_file_descriptors() {
         isolate();
-        let wanted = [8080, 8081, 8082].map(tcp);
+        let desired = [8080, 8081, 8082].map(tcp);
         let mut guards = PortGuards {
             sockets: BTreeMap::new(),
             max_open: 1,
         };
-        assert!(guards.reserve(&BTreeSet::from(wanted), &[]).is_empty());
+        assert!(guards.reserve(&BTreeSet::from(desired), &[]).is_empty());
         assert_eq!(guards.sockets.len(), 3);
         assert_eq!(guards.sockets.values().flatten().count(), 1);
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_held_port_is_reported_and_taken_once_free() {
+    fn port_in_use_is_reported_and_reserved_once_free() {
         isolate();
         let address = (Ipv4Addr::UNSPECIFIED, 8080);
         let other = TcpListener::bind(address).unwrap();
-        let wanted = BTreeSet::from([tcp(address.1)]);
+        let desired = BTreeSet::from([tcp(address.1)]);
         let mut guards = PortGuards::default();
-        assert_eq!(guards.reserve(&wanted, &[]).len(), 1);
+        assert_eq!(guards.reserve(&desired, &[]).len(), 1);
         drop(other);
-        until(|| guards.reserve(&wanted, &[]).is_empty());
+        until(|| guards.reserve(&desired, &[]).is_empty());
         assert!(TcpListener::bind(address).is_err());
         assert!(guards.reserve(&BTreeSet::new(), &[]).is_empty());
         until(|| TcpListener::bind(address).is_ok());

@@ -36,7 +36,8 @@ impl RecordsFile {
     /// When the directory in memory cannot be made.
     pub fn open(state_dir: &Path, run_dir: &Path) -> Result<Self, FileError> {
         let memory = run_dir.join("driver.json");
-        fs::create_dir_all(run_dir).on_file("make the folder of the network driver's records", &memory)?;
+        fs::create_dir_all(run_dir)
+            .on_file("create the directory of the network driver's records", &memory)?;
         Ok(Self {
             memory,
             disk: state_dir.join("network").join("driver.json"),
@@ -45,7 +46,7 @@ impl RecordsFile {
         })
     }
 
-    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. If
+    /// Reads the newest undamaged records, or returns empty records. A damaged file is renamed. If
     /// networks are lost that way, the driver later reads them from the Engine.
     pub fn load(&mut self) -> DriverRecords {
         let memory = read(&self.memory);
@@ -130,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn a_full_or_damaged_disk_costs_no_endpoint() {
+    fn full_or_damaged_disk_loses_no_endpoint() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("disk");
         let memory = dir.path().join("memory");
-        // A file at this path keeps the folder from being made.
+        // A file at this path prevents creating the directory.
         fs::write(&disk, "").unwrap();
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
         file.save(&records(1)).unwrap();
@@ -159,13 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_containers_leaves_the_synced_file_alone() {
+    fn container_change_does_not_rewrite_synced_file() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("disk");
         let memory = dir.path().join("memory");
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
         file.save(&records(1)).unwrap();
-        // A folder at this path makes each further write to the disk fail.
+        // A directory at this path makes each further write to the disk fail.
         fs::create_dir(disk::temp_path(&file.disk)).unwrap();
         let with_container = DriverRecords {
             last_container: 7,

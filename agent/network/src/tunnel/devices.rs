@@ -31,11 +31,11 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    #[error("make a TUN device: {0}")]
+    #[error("create a TUN device: {0}")]
     Tun(#[source] std::io::Error),
     #[error("start skep tunnel: {0}")]
     Start(#[source] std::io::Error),
-    #[error("ask skep tunnel: {0}")]
+    #[error("query skep tunnel: {0}")]
     Control(#[source] std::io::Error),
     #[error("the kernel's WireGuard: {0}")]
     Kernel(#[source] std::io::Error),

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_problems_of_the_network_withdraw() {
+    fn only_network_problems_withdraw_anycast() {
         for (part, expected) in [
             (Component::NetworkStart, true),
             (Component::Outage, true),

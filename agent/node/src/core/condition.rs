@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_problems_come_first_and_none_is_said_twice() {
+    fn problems_are_sorted_by_severity_and_deduplicated() {
         let problems = [
             (Component::Connectivity, "c"),
             (Component::Network, "b"),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn only_problems_that_hinder_containers_keep_tasks_away() {
+    fn only_container_problems_block_scheduling() {
         for part in [
             Component::Storage,
             Component::NetworkStart,
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_that_is_over_leaves_no_trace() {
+    fn resolved_problem_is_cleared() {
         assert_eq!(
             with(&[(Component::Engine, "x"), (Component::Engine, "")]),
             Condition::default()

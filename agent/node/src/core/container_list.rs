@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn a_row_moves_a_container_only_forward_and_keeps_what_rows_lack() {
-        let sick = container(Running { pid: 7 }, Unhealthy);
+    fn row_only_advances_state_and_keeps_other_fields() {
+        let unhealthy = container(Running { pid: 7 }, Unhealthy);
         let after =
             |known: &Container, phase, health| without_inspection(Some(known), container(phase, health));
-        assert_eq!(after(&sick, Running { pid: 0 }, Unhealthy), sick);
-        assert_eq!(after(&sick, Created, Unchecked), sick);
-        let ended = after(&sick, Exited { code: 1 }, Unchecked);
+        assert_eq!(after(&unhealthy, Running { pid: 0 }, Unhealthy), unhealthy);
+        assert_eq!(after(&unhealthy, Created, Unchecked), unhealthy);
+        let ended = after(&unhealthy, Exited { code: 1 }, Unchecked);
         assert_eq!(ended, container(Exited { code: 1 }, Unhealthy));
         assert_eq!(after(&ended, Running { pid: 0 }, Healthy), ended);
     }

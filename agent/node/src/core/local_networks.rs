@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_network_is_told_once() {
+    fn networks_are_deduplicated() {
         let routes = [
             "0.0.0.0/0",
             "192.168.50.0/24",
@@ -75,13 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn of_many_the_largest_are_told() {
+    fn keeps_largest_networks_when_over_limit() {
         let mut routes: Vec<Ipv4Net> = (0..250)
             .map(|part| format!("10.0.{part}.1/32").parse().unwrap())
             .collect();
         routes.push("192.168.0.0/16".parse().unwrap());
-        let told = local_networks(&routes);
-        assert_eq!(told.len(), MAX_NETWORKS);
-        assert!(told.contains(&"192.168.0.0/16".to_string()));
+        let reported = local_networks(&routes);
+        assert_eq!(reported.len(), MAX_NETWORKS);
+        assert!(reported.contains(&"192.168.0.0/16".to_string()));
     }
 }

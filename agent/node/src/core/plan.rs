@@ -31,7 +31,7 @@ pub struct Observed {
     pub containers: BTreeMap<String, Container>,
     /// The last status that this node reported for each task.
     pub statuses: BTreeMap<String, TaskStatus>,
-    /// When each task was first told to stop (*withdrawn*): its desired state rose above RUNNING, or its
+    /// When each task was first due to stop (*withdrawn*): its desired state rose above RUNNING, or its
     /// assignment disappeared.
     pub withdrawn: BTreeMap<String, Millis>,
     /// Stopping tasks that have no connections left, or whose drain time is over.

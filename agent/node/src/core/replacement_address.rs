@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_address_of_the_same_card_follows() {
+    fn replacement_address_comes_from_same_nic() {
         let public = || link(2, "public", &["203.0.113.5"]);
         let private = |addresses: &[&str]| link(1, "private", addresses);
         assert_eq!(
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_card_takes_its_place() {
+    fn address_of_other_nic_is_no_replacement() {
         let vpn = || Link {
             mac: Vec::new(),
             ..link(3, "tun0", &["10.8.0.2"])
@@ -198,21 +198,21 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_comes_before_the_old_one_goes_follows_it() {
+    fn address_added_before_removal_is_the_replacement() {
         let own = BTreeSet::from([ip("10.0.0.5")]);
-        let look = |settled: &BTreeSet<IpAddr>, known: &NicsByAddress, addresses: &[&str]| {
+        let scan = |settled: &BTreeSet<IpAddr>, known: &NicsByAddress, addresses: &[&str]| {
             update_nics(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
         };
-        let (nics, _) = look(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
-        let (nics, has_moved) = look(&own, &nics, &["10.0.0.5", "10.0.0.7"]);
+        let (nics, _) = scan(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
+        let (nics, has_moved) = scan(&own, &nics, &["10.0.0.5", "10.0.0.7"]);
         assert!(!has_moved);
-        let (after, has_moved) = look(&own, &nics, &["10.0.0.7"]);
+        let (after, has_moved) = scan(&own, &nics, &["10.0.0.7"]);
         assert!(has_moved);
         assert_eq!(after, nics, "it is remembered until the node has moved");
     }
 
     #[test]
-    fn of_an_address_that_no_card_had_nothing_is_known() {
+    fn address_without_known_nic_has_no_replacement() {
         let behind_nat = ip("198.51.100.1");
         let now = node(vec![link(1, "eth0", &["10.0.0.5"])]);
         assert_eq!(

@@ -118,14 +118,14 @@ mod tests {
     }
 
     #[test]
-    fn one_that_lasts_is_not_given_up_for_one_that_has_ended() {
-        let ended = names(0, 100);
-        let lasts = names(0, 300);
-        assert!(!may_replace(&lasts, &ended, 200));
-        assert!(may_replace(&ended, &lasts, 200));
-        assert!(may_replace(&lasts, &names(0, 250), 200));
+    fn valid_certificate_is_not_replaced_by_expired_one() {
+        let expired = names(0, 100);
+        let valid = names(0, 300);
+        assert!(!may_replace(&valid, &expired, 200));
+        assert!(may_replace(&expired, &valid, 200));
+        assert!(may_replace(&valid, &names(0, 250), 200));
         // By a clock that is far ahead, all certificates have expired.
-        assert!(may_replace(&ended, &lasts, 400) && may_replace(&lasts, &ended, 400));
+        assert!(may_replace(&expired, &valid, 400) && may_replace(&valid, &expired, 400));
     }
 
     fn own(certified: u64, raft_id: Option<u64>, member: bool) -> RoleState {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_and_a_demotion_take_their_steps_in_order() {
+    fn promotion_and_demotion_steps_are_ordered() {
         let manager = Some(&swarm_item(4)).cloned();
         let up = |own: &RoleState| next_step(own, manager.as_ref());
         assert_eq!(up(&own(0, None, false)), Step::Renew);
@@ -167,11 +167,11 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_starts_again_whatever_is_said_until_it_was_tried() {
+    fn stored_manager_tries_to_start_before_demotion() {
         let mut own = own(4, None, false);
         own.stored_raft_id = Some(4);
-        for told in [None, Some(&swarm_item(4)), Some(&swarm_item(0))] {
-            assert_eq!(next_step(&own, told), Step::Start(4));
+        for assignment in [None, Some(&swarm_item(4)), Some(&swarm_item(0))] {
+            assert_eq!(next_step(&own, assignment), Step::Start(4));
         }
         own.has_start_failed = true;
         assert_eq!(next_step(&own, None), Step::Start(4));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn other_roots_or_its_time_renew_a_certificate() {
+    fn new_roots_or_age_trigger_renewal() {
         let mut rotated = swarm_item(0);
         rotated.trust_digest = vec![2];
         assert_eq!(next_step(&own(0, None, false), Some(&rotated)), Step::Renew);

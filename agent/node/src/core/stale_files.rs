@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_while_a_container_reads_them_or_will() {
+    fn files_are_kept_while_a_container_needs_them() {
         use TaskState::{Preparing, Ready, Rejected, Running, Shutdown};
         let running = || Some(Phase::Running { pid: 1 });
         assert!(!is_stale(Some((Running, Preparing)), None, true));

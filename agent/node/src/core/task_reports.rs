@@ -81,18 +81,18 @@ mod tests {
         let mut reported = SentStatuses::default();
         assert!(is_due(&mut reported, Starting, &status(Running, "", false)));
         assert!(!is_due(&mut reported, Running, &status(Running, "", false)));
-        let sick = status(Running, "unhealthy", true);
-        assert!(is_due(&mut reported, Running, &sick));
+        let unhealthy = status(Running, "unhealthy", true);
+        assert!(is_due(&mut reported, Running, &unhealthy));
         reported.forget_unconfirmed(&items(Running));
-        assert!(!is_due(&mut reported, Running, &sick));
+        assert!(!is_due(&mut reported, Running, &unhealthy));
         assert!(
-            is_due(&mut SentStatuses::default(), Running, &sick),
+            is_due(&mut SentStatuses::default(), Running, &unhealthy),
             "in a new session"
         );
     }
 
     #[test]
-    fn each_new_obstacle_is_reported() {
+    fn each_new_error_is_reported() {
         let mut reported = SentStatuses::default();
         let mut is_due = |err| is_due(&mut reported, Preparing, &status(Preparing, err, false));
         assert_eq!(["", "a", "a", "b"].map(&mut is_due), [false, true, false, true]);

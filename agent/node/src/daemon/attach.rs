@@ -82,7 +82,7 @@ async fn prepare_network(
     let desired = propagated.ok_or_else(|| {
         error(
             503,
-            "the managers did not tell this node of the new address in time",
+            "the managers did not notify this node of the new address in time",
         )
     })?;
     let attachment = desired.assignments.attachments.get(id);
@@ -188,7 +188,7 @@ async fn update(channels: &MemberChannels, id: &str, container_id: Option<String
         // Only log the timeout. The managers have stored the change, so the request has succeeded.
         tracing::warn!(
             attachment = id,
-            "the managers did not tell this node of a changed attachment in time"
+            "the managers did not notify this node of a changed attachment in time"
         );
     }
     Ok(())

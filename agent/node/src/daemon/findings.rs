@@ -25,7 +25,7 @@ use crate::core::condition::Component;
 use crate::io::nat;
 use crate::state::{AgentContext, MemberChannels};
 
-const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md says what to do";
+const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md explains what to do";
 /// The remedy for a node that reaches no other node. It steers users away from `--force-new-cluster`, which
 /// would create a second swarm if the other managers still work.
 const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/guides/disaster-recovery.md";
@@ -34,7 +34,7 @@ const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
 const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
     address of one manager. If you copied a backup to this host, run `docker swarm init --force-new-cluster`";
-const SEE_LOG_REMEDY: &str = "the agent tries again by itself; see journalctl -u skep";
+const SEE_LOG_REMEDY: &str = "the agent retries automatically; see journalctl -u skep";
 
 /// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
@@ -71,10 +71,10 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
             .map(|path| {
                 let path = path.display();
                 let text = format!(
-                    "the swarm went on without what this manager had stored, which is kept in {path}"
+                    "the swarm continued without what this manager had stored, which is kept in {path}"
                 );
                 let remedy = format!(
-                    "rm -r {path}, if you do not need it; docs/guides/disaster-recovery.md says how to go back to it"
+                    "rm -r {path}, if you do not need it; docs/guides/disaster-recovery.md explains how to go back to it"
                 );
                 Finding::warning("kept-data", text, remedy)
             }),
@@ -98,7 +98,7 @@ fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
     if let Some(network_error) = channels.problem(Component::NetworkStart) {
         let remedy = match lacks_address(channels) {
             true => ADDRESS_LOST_REMEDY,
-            false => "sudo skep doctor looks for the reason; the agent tries again by itself",
+            false => "sudo skep doctor checks for the cause; the agent retries automatically",
         };
         error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
@@ -113,14 +113,14 @@ fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
         error(
             "storage",
             text,
-            "make room on that disk, or mount it writable. Until then, this node gets no new tasks, and its manager may stop; both go on \
-             by themselves",
+            "free up space on that disk, or mount it writable. Until then, this node gets no new tasks, and its manager may stop; both resume \
+             automatically",
         );
     } else if is_waiting_for_disk {
         error(
             "storage",
             "the manager of this node has stopped, because its disk took no writes".to_string(),
-            "make room on the disk of the agent's state directory: the manager starts again by itself",
+            "free up space on the disk of the agent's state directory: the manager restarts automatically",
         );
     }
     let role = channels.role_status.borrow().clone();
@@ -135,10 +135,10 @@ fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
             }
             false => "start the managers, and open TCP 2377 to them",
         };
-        let remedy = format!("{first}. {RECONNECT_REMEDY}. The tasks of this node go on meanwhile");
+        let remedy = format!("{first}. {RECONNECT_REMEDY}. The tasks of this node keep running");
         error(
             "session",
-            format!("no manager answers this node: {}", session.last_error),
+            format!("no manager responds to this node: {}", session.last_error),
             &remedy,
         );
     }
@@ -194,7 +194,7 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
         };
         found.push(Finding::error(
             "leader",
-            "the swarm has no leader, so it takes no changes: more than half of its managers must answer",
+            "the swarm has no leader, so it accepts no changes: more than half of its managers must be reachable",
             format!("{remedy}. {RECONNECT_REMEDY}"),
         ));
     }

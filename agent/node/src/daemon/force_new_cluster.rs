@@ -31,7 +31,7 @@ impl Daemon {
                 409,
                 format!(
                     "the swarm works: the manager at {address} has a leader. `--force-new-cluster` is for a swarm that lost most of its \
-                     managers. To take this one out, run `docker swarm leave --force`. To go on with the data of this one, have the others \
+                     managers. To take this one out, run `docker swarm leave --force`. To continue with the data of this one, have the others \
                      leave first"
                 ),
             ));

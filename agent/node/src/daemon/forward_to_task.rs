@@ -34,7 +34,7 @@ pub async fn dial(
     });
     stream.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => refused(format!("nothing listens on its port {port}")),
-        _ => refused(format!("its port {port} does not answer: {error}")),
+        _ => refused(format!("its port {port} does not respond: {error}")),
     })
 }
 

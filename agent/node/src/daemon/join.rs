@@ -105,8 +105,8 @@ impl Daemon {
             clock: self.context.clock.clone(),
         };
         let advertise = addresses.advertise.to_string();
-        let made = skep_manager::init(&self.context.state_dir, addresses.listen, &advertise, params).await;
-        let (running, identity) = made.map_err(|e| error(500, chain(&e)))?;
+        let created = skep_manager::init(&self.context.state_dir, addresses.listen, &advertise, params).await;
+        let (running, identity) = created.map_err(|e| error(500, chain(&e)))?;
         let node_id = identity.node_id.clone();
         let start = StartParams {
             identity,
@@ -177,7 +177,7 @@ async fn check_firewall_support() -> Result<(), ApiError> {
         }
         Err(failure) => {
             let text = format!(
-                "the network of this node would not come up: {}. sudo skep doctor says what to do",
+                "the network of this node would not come up: {}. sudo skep doctor shows what to do",
                 chain(&failure)
             );
             Err(error(503, text))
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_said_means_everywhere_on_2377_and_the_only_address() {
+    fn defaults_to_wildcard_on_2377_and_the_only_address() {
         let expected = ("0.0.0.0:2377".into(), "192.168.50.1:2377".into(), String::new());
         assert_eq!(chosen("", "", ""), expected);
     }

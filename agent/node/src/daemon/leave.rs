@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wipe_leaves_only_the_driver_s_directory() {
+    fn wipe_keeps_only_driver_directory() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node.json"), "{}").unwrap();
         mark_leave(dir.path()).unwrap();
@@ -235,7 +235,7 @@ mod tests {
             names.sort();
             names
         };
-        // Somebody has to look at what still runs.
+        // An operator must check what still runs.
         assert_eq!(wipe(dir.path(), false), Vec::<String>::new());
         assert_eq!(left(), [DRIVER_DIR, state_dir::MARKER_FILE]);
         assert_eq!(wipe(dir.path(), true), Vec::<String>::new());

@@ -41,7 +41,7 @@ pub(super) async fn notify_managers(
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(NOTIFY_TIMEOUT).await
     {
-        tracing::warn!(error = %chain(&failure), "tell the managers");
+        tracing::warn!(error = %chain(&failure), "notify the managers");
     }
     Ok(())
 }
@@ -125,34 +125,34 @@ mod tests {
     /// Returns the result, the number of requests, and the progress reports. The leader rejects the first
     /// `refusals` requests.
     async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
-        let asked = Cell::new(0);
-        let said = RefCell::new(Vec::new());
+        let requests = Cell::new(0);
+        let progress = RefCell::new(Vec::new());
         let leave = |_| {
-            let is_refused = asked.replace(asked.get() + 1) < refusals;
+            let is_refused = requests.replace(requests.get() + 1) < refusals;
             std::future::ready(if is_refused { Err(refusal(code)) } else { Ok(()) })
         };
-        let response = retry_leave(leave, |text| said.borrow_mut().push(text)).await;
-        (response, asked.get(), said.take())
+        let response = retry_leave(leave, |text| progress.borrow_mut().push(text)).await;
+        (response, requests.get(), progress.take())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_manager_asks_until_it_is_out_and_says_that_it_waits() {
-        let (answer, asked, said) = leave(Code::FailedPrecondition, 10).await;
-        assert!(answer.is_ok() && asked == 11);
-        assert!(said[0].contains("waits up to 29 s more"), "{said:?}");
+    async fn manager_retries_leave_and_reports_progress() {
+        let (result, requests, progress) = leave(Code::FailedPrecondition, 10).await;
+        assert!(result.is_ok() && requests == 11);
+        assert!(progress[0].contains("waits up to 29 s more"), "{progress:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_manager_gives_up_in_the_end_and_says_what_to_run() {
-        let (answer, asked, _) = leave(Code::FailedPrecondition, 100).await;
-        assert!(asked <= 30);
-        let text = recovery_hint("n1", &answer.unwrap_err());
+    async fn manager_leave_times_out_with_recovery_hint() {
+        let (result, requests, _) = leave(Code::FailedPrecondition, 100).await;
+        assert!(requests <= 30);
+        let text = recovery_hint("n1", &result.unwrap_err());
         assert!(text.contains("(refused)") && text.contains("`docker node demote n1`"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copied_disk_leaves_at_once_and_gives_no_advice_against_the_original() {
-        let (answer, asked, said) = leave(Code::AlreadyExists, 100).await;
-        assert!(answer.is_ok() && asked == 1 && said.is_empty());
+    async fn cloned_node_leaves_immediately_without_hint() {
+        let (result, requests, progress) = leave(Code::AlreadyExists, 100).await;
+        assert!(result.is_ok() && requests == 1 && progress.is_empty());
     }
 }

@@ -140,8 +140,8 @@ pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
     if !network.tunnel().borrow().up {
         return Err(errors::error(503, "this node has no encrypted network"));
     }
-    let begun = network.rotate_keys().await;
-    begun.map_err(|error| errors::error(503, chain(&error)))
+    let started = network.rotate_keys().await;
+    started.map_err(|error| errors::error(503, chain(&error)))
 }
 
 /// Subscribes to the observed flows, until the receiver is dropped.

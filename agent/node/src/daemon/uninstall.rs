@@ -43,7 +43,7 @@ pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
         return Ok(());
     }
     let dir = Path::new(UNINSTALL_DIR);
-    fs::create_dir_all(dir).with_context(|| format!("make {UNINSTALL_DIR}"))?;
+    fs::create_dir_all(dir).with_context(|| format!("create {UNINSTALL_DIR}"))?;
     link_or_copy(&config::path(), &dir.join("skep.toml"))?;
     link_or_copy(&std::env::current_exe()?, &dir.join("skep"))?;
     if !is_in_swarm {
@@ -53,8 +53,8 @@ pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
         return Ok(());
     }
     say!(
-        "This node is still in a swarm. Its containers and their network stay as they are, but nothing looks after them any more.\n\
-         apt install skep  takes them up again.\n\
+        "This node is still in a swarm. Its containers and their network stay as they are, but they are no longer managed.\n\
+         apt install skep  manages them again.\n\
          apt purge skep    takes this node out of the swarm, and removes the swarm's containers and networks here. Volumes and images stay."
     );
     Ok(())
@@ -83,7 +83,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let has_docker = system::docker_installed(&socket);
     if has_docker && let Err(failure) = engine.info().await {
         bail!(
-            "Docker does not answer, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
+            "Docker does not respond, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
              apt purge skep again",
             chain(&failure)
         );
@@ -149,6 +149,6 @@ async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identit
     }
     let channels = MemberChannels::new(identity, managers, Clock::default());
     let response = tokio::time::timeout(NOTIFY_TIMEOUT, channels.client.leave()).await;
-    let response = response.map_err(|_| "they do not answer".to_string())?;
+    let response = response.map_err(|_| "they do not respond".to_string())?;
     response.map_err(|failure| chain(&failure))
 }

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_comes_back_unconfirmed() {
+    fn stored_assignments_load_as_unconfirmed() {
         let dir = tempfile::tempdir().unwrap();
         let cache = AssignmentCache::new(dir.path());
         assert!(cache.load("n1").assignments.is_empty());
@@ -271,12 +271,12 @@ mod tests {
                     path: "",
                 });
             }
-            let begin = sim.steps();
+            let first_step = sim.steps();
             let is_stored = AssignmentCache::new(sim.root())
                 .store(&DesiredState { index, ..desired() })
                 .is_ok();
             sim.heal();
-            for steps in begin..=sim.steps() {
+            for steps in first_step..=sim.steps() {
                 if is_stored && steps == sim.steps() {
                     acknowledged = index;
                 }
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_beside_the_cache_does_no_harm_and_a_damaged_one_is_none() {
+    fn torn_temp_file_is_harmless_and_damaged_cache_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let cache = AssignmentCache::new(dir.path());
         cache.store(&desired()).unwrap();

@@ -38,7 +38,7 @@ mod tests {
     use crate::core::replacement_address::Nic;
 
     #[test]
-    fn it_comes_back_or_is_nothing() {
+    fn record_round_trips_or_loads_empty() {
         let dir = tempfile::tempdir().unwrap();
         let file = InterfaceFile::new(dir.path());
         assert_eq!(file.load(), NicsByAddress::new());

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[skep_sim_kernel::test]
-    async fn it_is_written_now_and_then() {
+    async fn index_writes_are_throttled() {
         let dir = tempfile::tempdir().unwrap();
         let seen = |index| CommitProof {
             index,

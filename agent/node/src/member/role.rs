@@ -89,12 +89,12 @@ enum RoleError {
     #[error("renew the node's certificate")]
     Renew(#[source] ClientError),
     #[error(
-        "the new certificate has ended by this node's clock: this clock or that of the managers is wrong"
+        "the new certificate has expired by this node's clock: this clock or that of the managers is wrong"
     )]
     Expired,
     #[error("the new certificate does not work: the old one stays")]
     Verify(#[source] ClientError),
-    #[error("the manager that was asked does not know yet whether this node is a manager or a worker")]
+    #[error("the manager does not know yet whether this node is a manager or a worker")]
     StaleIssuer,
     #[error("store the node's certificate")]
     Store(#[source] RunError),

@@ -78,7 +78,7 @@ async fn problem(channels: &MemberChannels, part: Component) -> String {
 }
 
 #[tokio::test]
-async fn a_network_that_does_not_come_up_is_a_problem_of_the_node() {
+async fn network_start_failure_is_a_node_problem() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
     let text = problem(member.channels(), Component::NetworkStart).await;
@@ -87,7 +87,7 @@ async fn a_network_that_does_not_come_up_is_a_problem_of_the_node() {
 }
 
 #[tokio::test]
-async fn a_manager_that_does_not_start_again_is_a_problem_of_the_node() {
+async fn manager_restart_failure_is_a_node_problem() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), Some(7)).await;
     assert!(member.channels().role_status.borrow().is_starting);
@@ -96,7 +96,7 @@ async fn a_manager_that_does_not_start_again_is_a_problem_of_the_node() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_membership_ends_its_tasks_and_all_waits() {
+async fn ending_membership_cancels_tasks_and_waiters() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
     let channels = member.channels().clone();

@@ -23,7 +23,7 @@ pub struct CallLimiter {
 
 /// A permit for one call. It is released when dropped, or when its timeout expires.
 pub struct CallPermit {
-    _holder: AbortOnDropHandle<()>,
+    _expiry_task: AbortOnDropHandle<()>,
 }
 
 impl CallLimiter {
@@ -69,12 +69,12 @@ impl CallLimiter {
 
     fn with_timeout(&self, permit: OwnedSemaphorePermit) -> CallPermit {
         let expiry = tokio::time::sleep(self.permit_timeout);
-        let holder = tokio::spawn(async move {
+        let expiry_task = tokio::spawn(async move {
             expiry.await;
             drop(permit);
         });
         CallPermit {
-            _holder: AbortOnDropHandle::new(holder),
+            _expiry_task: AbortOnDropHandle::new(expiry_task),
         }
     }
 }
@@ -103,20 +103,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_start_goes_before_all_that_are_made() {
-        let turns = Arc::new(CallLimiter::new(1, Duration::from_secs(3600)));
-        let held = turns.acquire_for_create().await;
+    async fn starts_have_priority_over_creates() {
+        let limiter = Arc::new(CallLimiter::new(1, Duration::from_secs(3600)));
+        let held = limiter.acquire_for_create().await;
         let (sender, mut order) = mpsc::unbounded_channel();
         for number in 0..3 {
-            let turns = Arc::clone(&turns);
+            let limiter = Arc::clone(&limiter);
             let sender = sender.clone();
             tokio::spawn(async move {
-                let _permit = turns.acquire_for_create().await;
+                let _permit = limiter.acquire_for_create().await;
                 sender.send(format!("create {number}")).expect("a listener");
             });
             yield_now().await;
         }
-        let other = Arc::clone(&turns);
+        let other = Arc::clone(&limiter);
         tokio::spawn(async move {
             let _permit = other.acquire_for_start().await;
             sender.send("start".to_string()).expect("a listener");

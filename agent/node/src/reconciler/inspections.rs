@@ -56,7 +56,7 @@ impl Inspections {
     pub fn inspect_changed(&mut self, container_id: String, task_id: String) {
         match self.in_flight.get_mut(&container_id) {
             Some(in_flight) => in_flight.is_outdated = true,
-            None => self.begin(container_id, task_id, None),
+            None => self.start(container_id, task_id, None),
         }
     }
 
@@ -64,7 +64,7 @@ impl Inspections {
     pub fn inspect_listed(&mut self, row: Container) {
         match self.in_flight.get_mut(&row.id) {
             Some(in_flight) => in_flight.row = Some(row),
-            None => self.begin(row.id.clone(), row.task_id.clone(), Some(row)),
+            None => self.start(row.id.clone(), row.task_id.clone(), Some(row)),
         }
     }
 
@@ -90,7 +90,7 @@ impl Inspections {
         Some(results.collect())
     }
 
-    fn begin(&mut self, container_id: String, task_id: String, row: Option<Container>) {
+    fn start(&mut self, container_id: String, task_id: String, row: Option<Container>) {
         let in_flight = InFlight {
             task_id,
             row,
@@ -109,7 +109,7 @@ impl Inspections {
     fn finish(&mut self, container_id: String, result: InspectResult) -> Option<Inspection> {
         let in_flight = self.in_flight.remove(&container_id)?;
         if in_flight.is_outdated {
-            self.begin(container_id.clone(), in_flight.task_id.clone(), None);
+            self.start(container_id.clone(), in_flight.task_id.clone(), None);
         }
         Some(Inspection {
             container_id,

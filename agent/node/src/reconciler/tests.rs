@@ -138,7 +138,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
+async fn hung_starts_release_permits_and_report_why() {
     let node = Node::start(&[]);
     for n in 0..parallel_starts() {
         node.assign(&format!("stuck{n}"), Assigned, Some(Fault::StartHangs));
@@ -150,7 +150,7 @@ async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
     sleep(Duration::from_secs(150)).await;
     let status = node.reaches("stuck0", Starting, SHORT_TIMEOUT).await;
     assert!(
-        status.err.contains("no answer from the Docker Engine"),
+        status.err.contains("no response from the Docker Engine"),
         "{status:?}"
     );
 }
@@ -178,7 +178,7 @@ async fn a_list_inspects_no_container_that_has_not_changed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_happened_while_no_events_came_is_found() {
+async fn relist_finds_changes_missed_by_events() {
     let node = Node::start(&[("ends", None), ("vanishes", None), ("stays", None)]);
     sleep(Duration::from_secs(1)).await;
     {
@@ -204,7 +204,7 @@ async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_whose_network_is_gone_fails_and_says_so() {
+async fn task_fails_with_reason_when_network_is_gone() {
     let node = Node::start(&[]);
     node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
     let status = node.reaches("lost", Failed, SHORT_TIMEOUT).await;
@@ -212,7 +212,7 @@ async fn a_task_whose_network_is_gone_fails_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
+async fn failing_start_is_reported_and_retried() {
     let node = Node::start(&[]);
     node.assign("late", Assigned, Some(Fault::AddressIsTaken));
     sleep(SEVERAL_LIST_INTERVALS).await;
@@ -229,7 +229,7 @@ async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() {
+async fn engine_outage_is_a_node_problem_and_fails_no_task() {
     let node = Node::start(&[("stays", None)]);
     sleep(SEVERAL_LIST_INTERVALS).await;
     node.engine.script().is_down = true;
@@ -250,7 +250,7 @@ async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_backoff_of_a_task_goes_with_the_task() {
+async fn backoff_is_removed_with_its_task() {
     let node = Node::start(&[]);
     node.assign("stays", Assigned, None);
     let mut reconciler = Reconciler::new(node.setup());

@@ -381,7 +381,9 @@ impl Worker {
             Ok(written) => written,
             Err(SecretFileError::Missing { .. }) if !desired.complete => {
                 return Err(Outcome::Retry {
-                    reason: "only managers know the task's secrets and configs, and none is heard yet".into(),
+                    reason:
+                        "only managers know the task's secrets and configs, and none has been reached yet"
+                            .into(),
                 });
             }
             Err(error) => return Err(rejected(error.to_string())),

@@ -15,7 +15,7 @@ use super::*;
 use crate::core::condition::Component;
 use crate::io::assignment_cache::AssignmentCache;
 
-/// The paused clock moves on only when every task waits and no write is under way.
+/// The paused clock advances only when every task waits and no write is in progress.
 async fn settle() {
     sleep(Duration::from_millis(1)).await;
 }
@@ -45,7 +45,7 @@ impl Node {
         let directory = tempfile::tempdir().unwrap();
         let (started, clients) = mpsc::unbounded_channel();
         let connect = move |config: SessionConfig| {
-            let ((events, heard), (sender, messages)) =
+            let ((events, received), (sender, messages)) =
                 (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
             let first = config.status;
             started
@@ -56,7 +56,7 @@ impl Node {
                 })
                 .unwrap();
             SessionHandle {
-                events: heard,
+                events: received,
                 sender,
             }
         };
@@ -170,7 +170,7 @@ fn complete(index: u64, items: &Assignments) -> SessionEvent {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_greeting_says_whether_the_node_can_take_tasks() {
+async fn first_node_status_reports_schedulability() {
     let mut node = Node::new();
     std::fs::remove_dir(node.directory.path()).unwrap();
     let mut client = node.next_client().await;
@@ -184,7 +184,7 @@ async fn the_first_greeting_says_whether_the_node_can_take_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_greets_when_a_problem_comes_and_when_it_goes() {
+async fn node_status_is_sent_when_problem_appears_or_clears() {
     let (node, mut client) = Node::with_task().await;
     node.set_problem(Component::Metrics, "port taken");
     assert_eq!(client.sent_messages().await, ["able: port taken"]);
@@ -197,7 +197,7 @@ async fn the_node_greets_when_a_problem_comes_and_when_it_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_greets_when_a_fact_changes() {
+async fn node_status_is_sent_when_fact_changes() {
     let (node, mut client) = Node::with_task().await;
     node.channels
         .description
@@ -206,13 +206,13 @@ async fn the_node_greets_when_a_fact_changes() {
     node.channels.reporter().update(|condition| condition.mtu = 1450);
     settle().await;
     let Ok(NodeMessage::Status(hello)) = client.messages.try_recv() else {
-        panic!("no greeting");
+        panic!("no node status");
     };
     assert_eq!((hello.description.unwrap().mtu, hello.newest_level), (1450, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
+async fn updates_while_disconnected_are_sent_to_next_manager() {
     let (node, mut client) = Node::with_task().await;
     client.disconnect().await;
     assert_eq!(node.channels.session_status.borrow().last_error, "gone");
@@ -267,7 +267,7 @@ async fn a_running_task_that_becomes_unhealthy_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_is_replaced() {
+async fn stalled_client_is_replaced() {
     let (mut node, _stuck) = Node::with_task().await;
     for number in 0..=QUEUE_CAPACITY {
         node.set_problem(Component::Metrics, &number.to_string());
@@ -293,7 +293,7 @@ async fn a_client_that_ends_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
+async fn inconsistent_changes_restart_client_and_remove_nothing() {
     let (mut node, client) = Node::with_task().await;
     let gap = AssignmentsMessage {
         kind: AssignmentsKind::Incremental as i32,
@@ -309,7 +309,7 @@ async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
+async fn node_stores_received_managers_and_raft_index() {
     let (node, client) = Node::with_task().await;
     let swarm = SwarmAssignment {
         managers: vec!["m2:2377".into()],
@@ -361,7 +361,7 @@ fn assignments_are_in_the_cache_before_the_node_acts_on_them() {
 }
 
 #[test]
-fn a_node_whose_disk_hangs_follows_its_managers_in_the_end_and_says_so() {
+fn node_with_hung_disk_applies_assignments_and_reports_problem() {
     with_hanging_disk(async |node, mut client, _free| {
         for _ in 0..60 {
             tokio::time::advance(Duration::from_secs(1)).await;
@@ -369,8 +369,8 @@ fn a_node_whose_disk_hangs_follows_its_managers_in_the_end_and_says_so() {
         }
         assert_eq!(node.index(), 2);
         let Ok(NodeMessage::Status(hello)) = client.messages.try_recv() else {
-            panic!("no greeting");
+            panic!("no node status");
         };
-        assert!(hello.is_unschedulable && hello.message.contains("does not answer"));
+        assert!(hello.is_unschedulable && hello.message.contains("does not respond"));
     });
 }

@@ -34,13 +34,13 @@ fn relay(dir: &TempDir, timeout: Duration) {
 async fn send_request(dir: &TempDir, request: &str) -> String {
     let mut client = UnixStream::connect(dir.path().join("docker")).await.unwrap();
     client.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    client.read_to_end(&mut answer).await.unwrap();
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    client.read_to_end(&mut response).await.unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[skep_sim_kernel::test]
-async fn without_the_agent_the_engine_answers_but_not_about_the_swarm() {
+async fn without_agent_only_non_swarm_requests_reach_engine() {
     let dir = tempfile::tempdir().unwrap();
     relay(&dir, Duration::ZERO);
     let _engine = serve(&dir.path().join("engine"), "engine ");
@@ -76,19 +76,19 @@ async fn requests_wait_for_an_agent_that_restarts() {
     let waiting = send_request(&dir, request);
     tokio::pin!(waiting);
     tokio::select! {
-        answer = &mut waiting => panic!("{answer}"),
+        response = &mut waiting => panic!("{response}"),
         () = sleep(RETRY_DELAY * 2) => {}
     }
     let _agent = serve(&relay_socket(&dir.path().join("agent")), "agent ");
-    let answer = waiting.await;
+    let response = waiting.await;
     assert!(
-        answer.starts_with("agent ") && answer.ends_with(request),
-        "{answer}"
+        response.starts_with("agent ") && response.ends_with(request),
+        "{response}"
     );
 }
 
 #[skep_sim_kernel::test]
-async fn the_agent_hears_whose_connection_it_is() {
+async fn relay_sends_peer_uid_to_agent() {
     let dir = tempfile::tempdir().unwrap();
     let _agent = serve(&relay_socket(&dir.path().join("agent")), "");
     relay(&dir, Duration::ZERO);
@@ -96,7 +96,7 @@ async fn the_agent_hears_whose_connection_it_is() {
     let uid = nix::unistd::getuid().as_raw().to_be_bytes();
     let mut client = UnixStream::connect(dir.path().join("docker")).await.unwrap();
     client.write_all(request.as_bytes()).await.unwrap();
-    let mut heard = Vec::new();
-    client.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, [&uid[..], request.as_bytes()].concat());
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, [&uid[..], request.as_bytes()].concat());
 }

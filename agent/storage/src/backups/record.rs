@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_survives_its_tag() {
+    fn identity_round_trips_through_tag() {
         for users in [vec![], vec!["db.1".to_string(), "dump.1".to_string()]] {
             let identity = Identity {
                 name: "/srv/a:b".to_string(),

@@ -55,11 +55,11 @@ impl<'a> Sink<'a> {
     pub fn create(&self, path: &[u8], kind: &Kind) -> Result<(), Error> {
         self.check_free_space(0)?;
         let (parent, name) = path::split(path);
-        let made = self
+        let created = self
             .dir
             .resolve(parent)
             .and_then(|parent| create_file(&parent, name, kind));
-        made.map_err(|errno| self.error("make", path, errno))
+        created.map_err(|errno| self.error("make", path, errno))
     }
 
     pub fn link(&self, path: &[u8], existing: &[u8]) -> Result<(), Error> {
@@ -130,7 +130,7 @@ impl<'a> Sink<'a> {
     fn error(&self, action: &'static str, path: &[u8], errno: Errno) -> Error {
         match errno {
             Errno::NOSPC | Errno::DQUOT => {
-                Error::Backup("the node's disk has no room for the data".to_string())
+                Error::Backup("the node's disk has no space for the data".to_string())
             }
             _ => self.dir.error(action, path)(errno),
         }

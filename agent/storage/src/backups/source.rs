@@ -105,7 +105,7 @@ pub fn list(dirs: &[VolumeDir]) -> Result<Vec<SourceFile>, Error> {
     files.sort_by(|file, other| file.path.cmp(&other.path));
     match files.windows(2).find(|pair| pair[0].path == pair[1].path) {
         Some(pair) => Err(Error::Backup(format!(
-            "{} lies in two volumes: name only the outer folder",
+            "{} is in two volumes: name only the outer directory",
             pair[0].path.display()
         ))),
         None => Ok(files),

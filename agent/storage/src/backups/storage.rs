@@ -39,7 +39,7 @@ fn list_recursive(dir: &Path, files: &mut Vec<(String, u64)>) -> Result<(), File
         .flatten()
     {
         let entry = entry.on_file("list", dir)?;
-        match if_found(entry.metadata()).on_file("look at", entry.path())? {
+        match if_found(entry.metadata()).on_file("inspect", entry.path())? {
             Some(found) if found.is_dir() => list_recursive(&entry.path(), files)?,
             Some(found) => files.push((entry.file_name().to_string_lossy().into_owned(), found.len())),
             None => {}
@@ -59,7 +59,7 @@ impl Storage for DirStorage {
         // Check that the directory still exists. If its file system has just been unmounted, the empty list
         // would look like a repository without backups.
         fs::metadata(&self.0)
-            .on_file("look at", &self.0)
+            .on_file("inspect", &self.0)
             .map_err(format_error)?;
         Ok(files)
     }
@@ -81,7 +81,7 @@ impl Storage for DirStorage {
         if name != "config" && !name.starts_with("keys/") {
             let config = self.0.join("config");
             fs::metadata(&config)
-                .on_file("look at", &config)
+                .on_file("inspect", &config)
                 .map_err(format_error)?;
         }
         let path = self.0.join(name);

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_cover_each_block_that_has_one_of_the_bytes() {
+    fn marks_cover_all_overlapping_blocks() {
         let block = BLOCK_SIZE as u64;
         let marks = |bytes| bitmap_entries(&bytes).collect::<Vec<_>>();
         assert_eq!(marks(block - 1..2 * block), [(0, 0b11)]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_of_one_kind_form_a_run() {
+    fn adjacent_blocks_of_same_kind_are_merged() {
         let runs = differences(&[5, 6, 7, 8, 9], &[5, 2, 3, HOLE, *ZEROS, HOLE, 4]);
         let expected = [
             (1..3, BlockContent::Data),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_was_cut_and_has_grown_again_is_unknown() {
+    fn truncated_and_regrown_block_is_unknown() {
         let mut blocks = BlockHashes::default();
         blocks.replace(0, &[5, 6, 7]);
         blocks.replace(1, &[8]);

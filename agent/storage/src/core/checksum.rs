@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn the_position_of_a_block_counts() {
+    fn checksum_depends_on_block_offset() {
         assert_ne!(
             span_checksum(SIZE, 0, &[7, HOLE]),
             span_checksum(SIZE, 0, &[HOLE, 7])

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_leads_through_a_link_or_loses_its_parent() {
+    fn rejects_names_below_symlinks_or_without_parent() {
         let root = ("0", Kind::DIRECTORY);
         assert!(index(&[root, ("0/etc", Kind::SYMLINK), ("0/etc/passwd", Kind::FILE)]).is_err());
         assert!(index(&[root, ("0/a/b", Kind::FILE)]).is_err() && index(&[root, root]).is_err());
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_has_only_its_own_names() {
+    fn dir_entries_lists_only_own_children() {
         let index = index(&["1", "10", "1/a", "10/b", "2"].map(|name| (name, Kind::DIRECTORY))).unwrap();
         let paths: Vec<&[u8]> = index.dir_entries(1).map(|(path, ..)| path).collect();
         assert_eq!(paths, [&b""[..], b"a"]);

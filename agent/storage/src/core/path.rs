@@ -31,7 +31,7 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
 /// long.
 pub fn display(path: &[u8]) -> String {
     if path.is_empty() {
-        return "the folder".to_string();
+        return "the directory".to_string();
     }
     let cut = path.len().saturating_sub(200);
     let dots = if cut > 0 { "..." } else { "" };

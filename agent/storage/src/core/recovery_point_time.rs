@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standby_decides_only_if_the_source_goes_backwards() {
+    fn uses_standby_clock_only_if_source_clock_goes_backwards() {
         assert_eq!(commit_time(20, 10, 5), 20);
         assert_eq!(commit_time(20, 10, 30), 20);
         assert_eq!(commit_time(5, 10, 30), 30);

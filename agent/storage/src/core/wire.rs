@@ -63,9 +63,9 @@ pub fn decode(frame: &[u8]) -> Result<(Vec<u8>, Body), Error> {
     let message = Message::decode(frame).map_err(|_| Error::Protocol("it cannot be decoded"))?;
     match message.body {
         None => Err(Error::Protocol("its type is unknown")),
-        _ if !path::is_valid(&message.path) => Err(Error::Protocol("its path is not inside the folder")),
+        _ if !path::is_valid(&message.path) => Err(Error::Protocol("its path is not inside the directory")),
         Some(Body::Link(existing)) if !path::is_valid(&existing) => {
-            Err(Error::Protocol("its link does not point inside the folder"))
+            Err(Error::Protocol("its link does not point inside the directory"))
         }
         Some(Body::Attributes(attributes)) if !attributes.is_valid() => {
             Err(Error::Protocol("its attributes are out of range"))

@@ -51,10 +51,10 @@ pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
 /// The longest time that a direct write, or a change that the trace does not locate (a bypass), is assumed to
 /// take.
 const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
-/// The max number of tracked direct writes without a reported end. Any further write marks the whole file as
+/// The max number of tracked direct writes without a reported end. Any further write marks the entire file as
 /// changed, which bounds memory use.
 const MAX_UNFINISHED: usize = 1 << 16;
-/// A direct write larger than this marks the whole file as changed. One call writes at most 2 GiB
+/// A direct write larger than this marks the entire file as changed. One call writes at most 2 GiB
 /// (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
@@ -127,7 +127,7 @@ pub struct WriteLog {
     /// The direct writes without a reported end. Maps each write's end offset to its start offset and start
     /// time.
     unfinished: BTreeMap<u64, (u64, Duration)>,
-    /// Until this time, the start of a direct write marks the whole file as changed.
+    /// Until this time, the start of a direct write marks the entire file as changed.
     warmup_until: Duration,
     unknown_until: Option<Duration>,
 }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_the_kernel() {
+    fn parses_kernel_trace_lines() {
         let end = "iomap_dio_complete: dev 7:0 ino 0xc size 0x9000 offset 0x3000 flags DIRECT aio 1";
         let iter = "iomap_iter: dev 7:0 ino 0xc pos 0x2000 length 0x1000 flags";
         let lines = [
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folio_may_be_as_large_as_its_place_allows_and_a_bypass_counts_until_it_has_surely_ended() {
+    fn folio_size_follows_alignment_and_bypass_lasts_until_timeout() {
         let mut writes = after(&[255, 1024, 2304].map(Change::Dirty));
         writes.reset(START + SYNC_RACE_WINDOW / 2);
         assert_eq!(spans(&writes), Some([0, 4, 5, 9].into()));
@@ -282,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_write_counts_until_its_end_is_reported_or_has_surely_come() {
+    fn direct_write_is_dirty_until_end_event_or_timeout() {
         let slow = 3 * SPAN_SIZE..5 * SPAN_SIZE;
         let fast = 7 * SPAN_SIZE..7 * SPAN_SIZE + 512;
-        let piece = Change::Began(4 * SPAN_SIZE..slow.end);
+        let chunk = Change::Began(4 * SPAN_SIZE..slow.end);
         let mut writes = after(&[
             Change::Began(slow),
-            piece,
+            chunk,
             Change::Began(fast.clone()),
             Change::Ended(fast),
         ]);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_tells_the_length_of_a_write_at_the_start_of_a_file() {
+    fn end_event_gives_length_of_write_at_offset_zero() {
         let mut writes = after(&[Change::Began(0..1), Change::Ended(0..2 * SPAN_SIZE)]);
         assert_eq!(spans(&writes), Some([0, 1].into()));
         writes.reset(START + SYNC_RACE_WINDOW);

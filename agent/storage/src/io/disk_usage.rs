@@ -77,7 +77,7 @@ pub fn disk_space(dir: &Path) -> Result<DiskSpace, Error> {
 pub fn mount_id(dir: &Path) -> Result<u64, Error> {
     let dir = open_following_symlinks(dir, "node")?;
     let stat = rustix::fs::statx(dir.root(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
-    Ok(stat.map_err(dir.error("look at", b""))?.stx_mnt_id)
+    Ok(stat.map_err(dir.error("inspect", b""))?.stx_mnt_id)
 }
 
 /// Opens a directory, following symbolic links in its own path. This is safe for measuring, which neither

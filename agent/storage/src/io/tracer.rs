@@ -1,9 +1,9 @@
 //! Uses the kernel's tracer to find out which parts of large files on ext4 and XFS are written, so that a
-//! pass does not have to read the whole files. `core/write_trace.rs` explains the events.
+//! pass does not have to read entire files. `core/write_trace.rs` explains the events.
 //!
 //! The events come from an instance of the kernel's tracer (Documentation/trace/ftrace.rst), which all
 //! sessions of a process share. The kernel filters them by inode. Without the tracer, or if its self-test
-//! fails, passes read whole files.
+//! fails, passes read entire files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -88,7 +88,7 @@ impl<'a> Target<'a> {
                     .and_then(|file| fs::fallocate(file, flags, extent.offset, extent.length))
                 {
                     Err(Errno::OPNOTSUPP) => self.write_zeros(path, extent),
-                    result => result.map_err(|errno| self.error("make a hole in", path, errno)),
+                    result => result.map_err(|errno| self.error("punch a hole in", path, errno)),
                 }
             }
             Body::Attributes(desired) => {

@@ -1,4 +1,4 @@
-//! A hostile sender cannot reach anything outside the target's folder.
+//! A hostile sender cannot reach anything outside the target directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -14,9 +14,9 @@ use crate::options::Options;
 /// the receiver's error.
 async fn attack(changes: Vec<(&str, Body)>) -> String {
     let base = tempfile::tempdir().unwrap();
-    let folder = base.path().join("folder");
+    let root = base.path().join("folder");
     let victim = base.path().join("victim");
-    fs::create_dir(&folder).unwrap();
+    fs::create_dir(&root).unwrap();
     fs::write(&victim, "safe").unwrap();
     let state = || {
         let file = fs::metadata(&victim).unwrap();
@@ -50,7 +50,7 @@ async fn attack(changes: Vec<(&str, Body)>) -> String {
         keep_free: 0,
         ..Options::default()
     };
-    let error = receive(stream, &folder, options).await.unwrap_err();
+    let error = receive(stream, &root, options).await.unwrap_err();
     assert_eq!(state(), before, "{error}");
     error.to_string()
 }
@@ -63,12 +63,12 @@ fn write() -> Body {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_path_or_link_leads_outside() {
+async fn paths_and_links_cannot_escape_root() {
     let file = || Body::Create(Kind::new(Kind::FILE));
     let link = |existing: &str| Body::Link(existing.into());
     let attacks = [
-        (vec![("../victim", write())], "not inside the folder"),
-        (vec![("/victim", Body::Remove(()))], "not inside the folder"),
+        (vec![("../victim", write())], "not inside the directory"),
+        (vec![("/victim", Body::Remove(()))], "not inside the directory"),
         (vec![("hard", link("../victim"))], "does not point inside"),
         (vec![("up/victim", write())], "symbolic links"),
         (vec![("up/victim", Body::Remove(()))], "Not a directory"),

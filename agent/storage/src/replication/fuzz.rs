@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::io::root_dir::RootDir;
 use crate::options::Options;
 
-const FOLDERS: usize = 2;
+const DIR_COUNT: usize = 2;
 /// The samples write only to this many bytes at the start of a file.
 const COMPARED_BYTES: u64 = 64;
 
@@ -129,15 +129,15 @@ fn run(input: &[u8]) {
 
 /// Returns the state after the last commit.
 fn run_session(layout: &Layout, frames: &[Vec<u8>]) -> Option<State> {
-    let go_on = || Ok::<(), Error>(());
+    let never_cancel = || Ok::<(), Error>(());
     let options = Options {
         keep_free: 0,
         memory: 1 << 20,
         ..Options::default()
     };
-    repair::prepare_for_writing(layout, &go_on).unwrap();
+    repair::prepare_for_writing(layout, &never_cancel).unwrap();
     let files = RootDir::open(&layout.files(), "target").unwrap();
-    let mut store = Store::open(layout, &files, FOLDERS, options, &go_on).unwrap();
+    let mut store = Store::open(layout, &files, DIR_COUNT, options, &never_cancel).unwrap();
     let mut selected = 0;
     let mut committed = None;
     for frame in frames {
@@ -146,7 +146,7 @@ fn run_session(layout: &Layout, frames: &[Vec<u8>]) -> Option<State> {
             Ok((_, Body::Zeros(extent))) if extent.length > SPAN_SIZE => continue,
             Ok((path, body)) => {
                 let is_commit = matches!(body, Body::Commit(_));
-                handle_message(&mut store, FOLDERS, &mut selected, &path, body).map(|()| is_commit)
+                handle_message(&mut store, DIR_COUNT, &mut selected, &path, body).map(|()| is_commit)
             }
             Err(error) => Err(error),
         };

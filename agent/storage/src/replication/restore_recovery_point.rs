@@ -208,7 +208,7 @@ impl Unpacker<'_> {
         target: &mut Target,
         path: &[u8],
     ) -> Result<(), Error> {
-        let found = std::fs::metadata(stored).map_err(file_error("look at", stored))?;
+        let found = std::fs::metadata(stored).map_err(file_error("inspect", stored))?;
         if found.len() != size {
             return Err(Error::Damaged(format!("{} has a wrong size", stored.display())));
         }
@@ -229,7 +229,7 @@ impl Unpacker<'_> {
     fn ensure_space(&self, dir: &RootDir, stored: &Path) -> Result<(), Error> {
         (self.check_cancelled)()?;
         let blocks = fs::stat(stored)
-            .map_err(|errno| file_error("look at", stored)(errno.into()))?
+            .map_err(|errno| file_error("inspect", stored)(errno.into()))?
             .st_blocks;
         match disk_space_of(dir)?.available(self.options.keep_free)
             < blocks.unsigned_abs().saturating_mul(512)

@@ -230,7 +230,7 @@ impl<'a> Store<'a> {
         }
         commit.at = commit_time(commit.at, self.head.status.at, history::now_ns());
         if commit.at < self.head.status.at {
-            tracing::warn!("a copy of volumes has times in the future; correcting them");
+            tracing::warn!("a standby copy has timestamps in the future; correcting them");
             self.history.clamp_times(&mut self.head, commit.at)?;
         }
         self.end_pass()?;

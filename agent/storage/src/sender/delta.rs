@@ -140,8 +140,8 @@ mod tests {
     #[test]
     fn a_write_right_after_the_barrier_is_newer() {
         let directory = tempfile::tempdir().unwrap();
-        let folder = RootDir::open(&directory.path().canonicalize().unwrap(), "source").unwrap();
-        let tree = || crate::io::scan::scan(&folder, u64::MAX, || Ok(())).unwrap().0;
+        let root = RootDir::open(&directory.path().canonicalize().unwrap(), "source").unwrap();
+        let tree = || crate::io::scan::scan(&root, u64::MAX, || Ok(())).unwrap().0;
         std::fs::write(directory.path().join("before"), "").unwrap();
         let time = std::iter::repeat_with(barrier).flatten().next().unwrap();
         assert!(is_older(&tree(), time));

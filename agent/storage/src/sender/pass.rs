@@ -245,7 +245,7 @@ impl Session {
 
 pub fn expect_response(conn: &Connection, response: &Body) -> Result<(), Error> {
     if conn.receive()?.1 != *response {
-        return Err(Error::Protocol("it is not the expected answer"));
+        return Err(Error::Protocol("it is not the expected response"));
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ pub struct Snapshot {
     path: Vec<u8>,
     entry: Entry,
     file: fs::File,
-    /// The blocks to read, or `None` for the whole file.
+    /// The blocks to read, or `None` for the entire file.
     marks: Option<BlockBitmap>,
 }
 
@@ -139,7 +139,7 @@ impl Transfer<'_> {
         Ok(to_read)
     }
 
-    /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the
+    /// Returns the blocks that the pass has to read, or `None` for the entire file. Also records whether the
     /// next pass may rely on the trace.
     fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<BlockBitmap> {
         let inode = entry.stamp.inode;
@@ -257,7 +257,7 @@ impl Transfer<'_> {
     }
 }
 
-/// The jobs for the marked blocks of a file, or for the whole file.
+/// The jobs for the marked blocks of a file, or for the entire file.
 fn read_jobs<'a>(
     number: usize,
     path: &'a [u8],

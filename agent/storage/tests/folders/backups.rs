@@ -1,5 +1,5 @@
-//! Stores folders in a repository, and lets Skep and restic fetch them again. No failure leaves a backup that
-//! lacks a file.
+//! Stores directories in a repository, and lets Skep and restic fetch them again. No failure leaves a backup
+//! that lacks a file.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -16,25 +16,33 @@ const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache --quiet --repo 
 
 struct Fixture {
     disk: Disk,
-    place: PathBuf,
+    repository_dir: PathBuf,
     key: String,
 }
 
 impl Fixture {
     fn new(disk: Disk) -> Fixture {
-        let place = disk.source.with_file_name("repository");
+        let repository_dir = disk.source.with_file_name("repository");
         sh(
             &disk.source,
             "mkdir ../repository; mount -t tmpfs -o size=64M tmpfs ../repository",
         );
-        let repository = Repository::create(Box::new(DirStorage(place.clone())), "password", Arc::default());
+        let repository = Repository::create(
+            Box::new(DirStorage(repository_dir.clone())),
+            "password",
+            Arc::default(),
+        );
         let key = repository.unwrap().master_key();
-        Fixture { disk, place, key }
+        Fixture {
+            disk,
+            repository_dir,
+            key,
+        }
     }
 
     fn open(&self) -> Repository {
         Repository::with_key(
-            Box::new(DirStorage(self.place.clone())),
+            Box::new(DirStorage(self.repository_dir.clone())),
             &self.key,
             Arc::default(),
         )
@@ -61,10 +69,10 @@ fn at_time(at: i64) -> Backup {
     }
 }
 
-fn dirs(folder: &Path) -> [VolumeDir; 1] {
+fn dirs(dir: &Path) -> [VolumeDir; 1] {
     let volume = "db".to_string();
-    let folder = folder.to_path_buf();
-    [VolumeDir { volume, dir: folder }]
+    let dir = dir.to_path_buf();
+    [VolumeDir { volume, dir }]
 }
 
 /// This is a single test, because the library's pool of threads stays in the mount namespace of the first
@@ -105,8 +113,8 @@ fn skep_and_restic_restore_everything(fixture: &Fixture) {
     sh(source, &format!("{RESTIC} restore latest --target ../by-restic"));
     let restored = source.with_file_name("by-restic/volumes/db");
     // restic leaves out sockets, and restores hard links only between regular files.
-    let names = |folder| {
-        list(folder, "%y %m %U %G %T@ %l")
+    let names = |dir| {
+        list(dir, "%y %m %U %G %T@ %l")
             .lines()
             .map(str::to_string)
             .collect::<Vec<_>>()
@@ -119,7 +127,7 @@ fn skep_and_restic_restore_everything(fixture: &Fixture) {
     assert_eq!(sh(&restored, contents), sh(source, contents));
 }
 
-/// Shrinks a file in the folder when the backup has listed its files and has read none.
+/// Shrinks a file in the directory when the backup has listed its files and has read none.
 struct TruncatingStorage(DirStorage, PathBuf);
 
 impl Storage for TruncatingStorage {
@@ -149,7 +157,7 @@ impl Storage for TruncatingStorage {
 fn a_failure_is_named_and_leaves_no_backup(site: &Fixture) {
     let source = &site.disk.source;
     let target = &site.disk.target;
-    let storage = || Box::new(DirStorage(site.place.clone()));
+    let storage = || Box::new(DirStorage(site.repository_dir.clone()));
     let fails = |result: Result<(), Error>, words: &str| {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
@@ -174,10 +182,10 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Fixture) {
         sh(target, "rm -f *");
         site.open().restore(&id, &dirs(target), keep_free)
     };
-    fails(fetch(1 << 60), "no room");
+    fails(fetch(1 << 60), "no space");
     fetch(0).unwrap();
     sh(
-        &site.place,
+        &site.repository_dir,
         "for pack in $(find data -size +500k); do echo damage | dd of=$pack bs=1 seek=99999 conv=notrunc; done",
     );
     fails(fetch(0), "the repository in");
@@ -197,7 +205,7 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Fixture) {
         Repository::with_key(storage(), &site.key, Arc::default()).map(drop),
         "finds no repository",
     );
-    assert_eq!(sh(&site.place, "ls"), "");
+    assert_eq!(sh(&site.repository_dir, "ls"), "");
 }
 
 fn pruning_keeps_what_the_other_backups_need(fixture: &Fixture) {
@@ -225,7 +233,7 @@ fn only_an_empty_snapshot_is_ignored(fixture: &Fixture) {
     sh(&fixture.disk.source, "echo content > file");
     let backup = fixture.save(DAY).unwrap();
     let name = "ab".repeat(32);
-    sh(&fixture.place, &format!("touch snapshots/{name}"));
+    sh(&fixture.repository_dir, &format!("touch snapshots/{name}"));
     assert_eq!(fixture.open().backups().unwrap(), std::slice::from_ref(&backup));
     assert_eq!(fixture.open().prune("ours", 9 * DAY, &[]), Ok(0));
     fixture
@@ -236,7 +244,7 @@ fn only_an_empty_snapshot_is_ignored(fixture: &Fixture) {
 
     // This file may be the newest backup, so the older one must not take its place.
     sh(
-        &fixture.place,
+        &fixture.repository_dir,
         &format!("head -c 200 /dev/urandom > snapshots/{name}"),
     );
     let error = fixture.open().backups().unwrap_err().to_string();
@@ -253,11 +261,11 @@ fn a_backup_does_not_depend_on_damaged_packs(fixture: &Fixture, damage: &str) {
     // An interrupted backup leaves packs without an index.
     sh(source, "head -c 20K /dev/urandom > unindexed");
     fixture.save(DAY).unwrap();
-    sh(&fixture.place, "rm index/* snapshots/*");
+    sh(&fixture.repository_dir, "rm index/* snapshots/*");
     sh(source, "mv unindexed ..; head -c 200K /dev/urandom > lost");
     let first = fixture.save(DAY).unwrap();
     sh(
-        &fixture.place,
+        &fixture.repository_dir,
         &format!("{damage} $(find data -type f -size +100k)"),
     );
     fetch(&first).unwrap_err();

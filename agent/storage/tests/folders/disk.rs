@@ -1,5 +1,5 @@
 //! A file system in memory for one test, in a mount namespace of the test's thread. A test can have only one.
-//! Also compares two folders.
+//! Also compares two directories.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes the empty folders `source` and `target` on a new file system.
+    /// Creates the empty directories `source` and `target` on a new file system.
     pub fn new(mkfs: &str) -> Self {
         Self::mount(&on_image(mkfs), File::lock_shared)
     }
@@ -61,8 +61,8 @@ impl Disk {
         }
     }
 
-    /// The target folder as a power cut would leave it: a copy of the disk, without what only the page cache
-    /// has.
+    /// The target directory as a power cut would leave it: a copy of the disk, without what only the page
+    /// cache has.
     pub fn target_after_power_cut(&self) -> PathBuf {
         sh(
             self.base.path(),
@@ -89,7 +89,7 @@ impl Drop for Disk {
     }
 }
 
-/// Runs a script in a folder, and returns its output.
+/// Runs a script in a directory, and returns its output.
 pub fn sh(dir: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-ec", script])

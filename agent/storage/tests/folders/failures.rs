@@ -16,7 +16,7 @@ async fn a_full_disk_is_named_and_the_copy_resumes_when_there_is_space() {
         &disk.source,
         "head -c 20M /dev/urandom > data; mount -t tmpfs -o size=16M tmpfs ../target",
     );
-    let full = "the target's disk is full: there is no room for \"data\"";
+    let full = "the target's disk is full: there is no space for \"data\"";
     let careful = Options {
         keep_free: 6 << 20,
         ..options()
@@ -38,7 +38,7 @@ async fn an_idle_sender_notices_that_the_receiver_is_gone() {
     session.receiver.abort();
     assert!(session.sender.wait_for_failure().await.is_transient());
     assert!(session.sender.finish().await.unwrap_err().is_transient());
-    // The cancelled receiver has released the folder.
+    // The cancelled receiver has released the directory.
     Session::start(&disk).await.finish().await;
 }
 
@@ -58,7 +58,7 @@ async fn a_write_during_the_last_pass_fails_it() {
     let (error, ()) = tokio::join!(session.fail(), write);
     assert_eq!(
         error,
-        "\"small\" changed during the last pass: a program still writes to the folder"
+        "\"small\" changed during the last pass: a program still writes to the directory"
     );
 }
 
@@ -113,7 +113,7 @@ async fn a_directory_that_becomes_a_link_does_not_lead_out_of_the_source() {
 }
 
 #[tokio::test]
-async fn a_folder_that_becomes_a_link_is_refused() {
+async fn root_replaced_by_symlink_is_refused() {
     let disk = Disk::tmpfs();
     let mut session = Session::start(&disk).await;
     session.pass().await;

@@ -23,10 +23,10 @@ pub const EVERYTHING: &str = r#"
 "#;
 
 #[tokio::test]
-async fn everything_arrives_and_is_on_disk() {
+async fn all_file_types_are_copied_and_synced() {
     let disk = Disk::new(EXT4);
     sh(&disk.source, EVERYTHING);
-    let accessed = |folder| sh(folder, "stat -c '%n %x' . large dir dir/file fifo");
+    let accessed = |dir| sh(dir, "stat -c '%n %x' . large dir dir/file fifo");
     let before = accessed(&disk.source);
     let mut session = Session::start(&disk).await;
     session.settle().await;
@@ -79,7 +79,7 @@ async fn holes_stay_holes_and_zeros_keep_their_space() {
     // In units of 64 KiB, because a file may need a block for its list of extents.
     let script = "for f in *; do echo $f $(stat -c %s $f) $(($(stat -c %b $f) / 128)); done
                   tail -c 4 vast; md5sum zeros punched";
-    let blocks = |folder| sh(folder, script);
+    let blocks = |dir| sh(dir, script);
     assert_eq!(blocks(&disk.source), blocks(&disk.target));
     assert!(
         measure(&disk.source, skep_storage::Options::default())
@@ -92,7 +92,7 @@ async fn holes_stay_holes_and_zeros_keep_their_space() {
 }
 
 #[tokio::test]
-async fn paths_may_be_longer_than_the_kernel_takes_at_once() {
+async fn copies_paths_longer_than_path_max() {
     let disk = Disk::new(EXT4);
     let descend = "name=$(printf 'd%.0s' {1..200}); for _ in {1..45}; do mkdir -p $name; cd $name; done";
     sh(

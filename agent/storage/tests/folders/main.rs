@@ -1,4 +1,4 @@
-//! Copies real folders on file systems of their own, and lets rsync and find judge the result. Needs root.
+//! Copies real directories on dedicated file systems, and checks the result with rsync and find. Needs root.
 #![cfg(test)]
 
 mod backups;

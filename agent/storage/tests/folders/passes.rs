@@ -13,7 +13,7 @@ use crate::session::{Session, options};
 const SIZE: u64 = 50 << 20;
 
 #[tokio::test]
-async fn only_changed_files_are_read_and_only_changed_blocks_travel() {
+async fn only_changed_files_are_read_and_changed_blocks_sent() {
     // Writes to btrfs are not traced, so a pass reads each changed file completely.
     let disk = Disk::new(BTRFS);
     sh(
@@ -48,7 +48,7 @@ async fn only_changed_files_are_read_and_only_changed_blocks_travel() {
 }
 
 #[tokio::test]
-async fn renamed_and_replaced_files_do_not_travel_again() {
+async fn renamed_and_replaced_files_are_not_resent() {
     let disk = Disk::new(EXT4);
     sh(
         &disk.source,

@@ -18,7 +18,7 @@ use crate::disk::{BTRFS, Disk, EXT4, XFS, assert_same, sh};
 use crate::random::{Changes, apply, changes, check};
 use crate::session::{SETTLE_TIME, breaking_pipe, options};
 
-const FOLDERS: [&str; 2] = ["one", "two"];
+const DIR_NAMES: [&str; 2] = ["one", "two"];
 const NEWEST: i64 = i64::MAX;
 
 struct Pair {
@@ -26,9 +26,9 @@ struct Pair {
     standby: JoinHandle<Error>,
 }
 
-fn folders_in(parent: &Path) -> Vec<PathBuf> {
-    let dirs = FOLDERS.map(|name| parent.join(name)).to_vec();
-    dirs.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+fn create_dirs(parent: &Path) -> Vec<PathBuf> {
+    let dirs = DIR_NAMES.map(|name| parent.join(name)).to_vec();
+    dirs.iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
     dirs
 }
 
@@ -41,10 +41,10 @@ impl Pair {
     async fn with(disk: &Disk, options: Options, bytes: u64) -> Result<Pair, Error> {
         let ((near, far), location) = (breaking_pipe(bytes), disk.target.clone());
         let holding = async move {
-            run_standby(far, &location, FOLDERS.len(), options, watch::Sender::default()).await
+            run_standby(far, &location, DIR_NAMES.len(), options, watch::Sender::default()).await
         };
         let standby = tokio::spawn(holding);
-        match Replicator::start(near, folders_in(&disk.source), options).await {
+        match Replicator::start(near, create_dirs(&disk.source), options).await {
             Ok(replicator) => Ok(Pair { replicator, standby }),
             Err(error) => standby.await.map(|_| Err(error)).unwrap(),
         }
@@ -79,10 +79,10 @@ fn save_expected(disk: &Disk, at: i64) {
 async fn assert_recovery_point(disk: &Disk, copy: &Path, requested: i64, expected: i64) {
     let unpacked = copy.with_file_name("unpacked");
     sh(copy, "rm -rf ../unpacked");
-    unpack(copy, requested, folders_in(&unpacked), options())
+    unpack(copy, requested, create_dirs(&unpacked), options())
         .await
         .unwrap();
-    for name in FOLDERS {
+    for name in DIR_NAMES {
         let expected = disk
             .source
             .with_file_name(format!("expected-{expected}"))
@@ -115,7 +115,7 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
     for (at, ([before, late, after], end)) in (1..).zip(rounds) {
         let change = |changes, shift: i64| {
             apply(
-                &disk.source.join(FOLDERS[((at + shift) / 3 % 2) as usize]),
+                &disk.source.join(DIR_NAMES[((at + shift) / 3 % 2) as usize]),
                 changes,
             )
         };
@@ -176,7 +176,7 @@ fn each_recovery_point_comes_back_as_it_was_with_reflinks() {
     check_random_rounds(XFS);
 }
 
-/// Changes a part of a large file in each folder.
+/// Changes a part of a large file in each directory.
 fn write(disk: &Disk, mebibytes: u32) {
     let script = format!(
         "for f in one two; do mkdir -p $f; dd status=none conv=notrunc if=/dev/urandom of=$f/table bs=1M count={mebibytes}; done"
@@ -282,7 +282,7 @@ async fn a_crash_leaves_the_old_recovery_point_or_the_new_one() {
 }
 
 #[tokio::test]
-async fn a_first_copy_goes_on_where_it_broke() {
+async fn initial_copy_resumes_after_disconnect() {
     let disk = Disk::new(EXT4);
     write(&disk, 8);
     save_expected(&disk, 1);
@@ -301,7 +301,7 @@ async fn a_first_copy_goes_on_where_it_broke() {
 }
 
 #[tokio::test]
-async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_point_never_does() {
+async fn history_is_pruned_by_age_and_space_except_last_recovery_point() {
     let disk = Disk::new(EXT4);
     let disk_space = || skep_storage::disk_space(&disk.target).unwrap().free;
     write(&disk, 4);
@@ -356,7 +356,7 @@ async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_
 }
 
 #[tokio::test]
-async fn later_rounds_leave_unpacked_data_alone_and_mend_a_damaged_copy() {
+async fn later_rounds_keep_unpacked_data_and_repair_damaged_copy() {
     let disk = Disk::new(EXT4);
     let damages = [
         "true",
@@ -397,14 +397,14 @@ async fn a_damaged_history_costs_only_the_earlier_recovery_points() {
 }
 
 #[tokio::test]
-async fn a_folder_on_another_mount_gets_its_own_sparse_files() {
+async fn unpack_to_another_mount_keeps_files_sparse() {
     let disk = Disk::new(EXT4);
     write(&disk, 1);
     sh(&disk.source, "truncate -s 10G one/table; echo end >>one/table");
     Pair::start(&disk).await.round(1).await.unwrap();
-    // The folder above the disk is a tmpfs.
+    // The directory above the disk is a tmpfs.
     let elsewhere = disk.source.parent().unwrap().with_file_name("elsewhere");
-    unpack(&disk.target, NEWEST, folders_in(&elsewhere), options())
+    unpack(&disk.target, NEWEST, create_dirs(&elsewhere), options())
         .await
         .unwrap();
     assert_same(&disk.source.join("two"), &elsewhere.join("two"));
@@ -520,7 +520,7 @@ async fn a_clock_that_was_ahead_does_not_block_the_copy() {
 async fn assert_damaged(disk: &Disk, at: i64) {
     let expected = Err(Error::Damaged("\"table\" has a wrong checksum".to_string()));
     sh(&disk.target, "rm -rf ../unpacked ../returned; mkdir ../returned");
-    let dirs = folders_in(&disk.target.with_file_name("unpacked"));
+    let dirs = create_dirs(&disk.target.with_file_name("unpacked"));
     assert_eq!(unpack(&disk.target, at, dirs, options()).await, expected);
     sh(&disk.target, "cmp ../unpacked/two/table ../source/two/table");
 
@@ -570,7 +570,7 @@ async fn a_changed_byte_on_the_standby_is_detected() {
 #[tokio::test]
 async fn a_size_that_the_standby_cannot_store_is_refused_before_the_commit() {
     let mut disk = Disk::new(EXT4);
-    // The folder above the disk is a tmpfs, which allows larger files than ext4.
+    // The directory above the disk is a tmpfs, which allows larger files than ext4.
     disk.source = disk.source.parent().unwrap().with_file_name("source");
     let mut pair = Pair::start(&disk).await;
     write(&disk, 1);
@@ -585,10 +585,10 @@ async fn a_size_that_the_standby_cannot_store_is_refused_before_the_commit() {
 
 /// `SKEP_FILES` sets the number of files, to measure the freeze.
 #[tokio::test]
-async fn the_freeze_compares_only_the_changed_files_of_a_large_folder() {
+async fn freeze_compares_only_changed_files_of_large_dir() {
     let files: usize = std::env::var("SKEP_FILES").map_or(2100, |count| count.parse().unwrap());
     let disk = Disk::new(&format!("{EXT4} -N {}", 6 * files));
-    let root = &folders_in(&disk.source)[0];
+    let root = &create_dirs(&disk.source)[0];
     for number in 0..files {
         let directory = root.join((number / 1000).to_string());
         fs::create_dir_all(&directory).unwrap();
@@ -611,7 +611,7 @@ async fn the_freeze_compares_only_the_changed_files_of_a_large_folder() {
 #[tokio::test]
 async fn the_freeze_finds_changes_that_leave_the_time_stamps_of_a_file_alone() {
     let disk = Disk::new(EXT4);
-    let root = &folders_in(&disk.source)[0];
+    let root = &create_dirs(&disk.source)[0];
     sh(
         root,
         "mkdir -p a/b c/b d .skep-renamed; echo 1 >a/b/f; echo 2 >c/b/f; ln a/b/f d/link",

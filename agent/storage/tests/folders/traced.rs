@@ -19,7 +19,7 @@ const MIB: u64 = 1 << 20;
 /// A session after which the target has the file `table`. Most of that file is a hole, which keeps the test
 /// short.
 ///
-/// The trace does not tell disks apart, and tests run side by side. So each test skips another number of
+/// The trace does not distinguish disks, and tests run in parallel. So each test skips another number of
 /// inodes first. The skipped inodes stay in use. Otherwise the files of the tracer's self-test would get
 /// them, and the writes of other tests would fail that self-test.
 async fn start(disk: &Disk, skipped: u32) -> (Session, File) {
@@ -57,7 +57,7 @@ async fn on_xfs_a_pass_reads_only_the_neighbourhood_of_a_write() {
 }
 
 async fn read_the_neighbourhood(mkfs: &str) {
-    // The writes of other tests could overflow the tracer's buffer. The pass would then read the whole file.
+    // The writes of other tests could overflow the tracer's buffer. The pass would then read the entire file.
     let disk = Disk::exclusive(mkfs);
     let (mut session, table) = start(&disk, 900).await;
     // This page is in a hole, so it is no part of a large folio.
@@ -106,7 +106,7 @@ for span in range(24):
     time.sleep(0.03)";
 
 #[tokio::test]
-async fn direct_writes_are_found_without_reading_the_whole_file() {
+async fn direct_writes_are_found_without_full_read() {
     let disk = Disk::exclusive(EXT4);
     let (mut session, _) = start(&disk, 1100).await;
     sh(
@@ -114,7 +114,7 @@ async fn direct_writes_are_found_without_reading_the_whole_file() {
         "dd if=/dev/urandom of=table bs=16k count=1 seek=200 oflag=direct conv=notrunc status=none",
     );
     let read = session.pass().await.read;
-    // Linux 6.1 does not report the end of a direct write, so a pass reads the whole file during the first
+    // Linux 6.1 does not report the end of a direct write, so a pass reads the entire file during the first
     // minute.
     let has_end_events = std::fs::read_to_string("/proc/kallsyms")
         .unwrap()
@@ -149,7 +149,7 @@ async fn a_reported_write_counts_although_the_time_stamp_is_unchanged() {
     sh(&disk.source, "cmp table ../target/table");
 }
 
-/// Reads lines `WAY OFFSET`, changes the file in that way, and answers with an empty line. Its mapping lives
+/// Reads lines `WAY OFFSET`, changes the file in that way, and replies with an empty line. Its mapping lives
 /// through all passes.
 const WRITER: &str = "import ctypes, mmap, os, sys
 file, direct = os.open('table', os.O_RDWR), os.open('table', os.O_RDWR | os.O_DIRECT)
@@ -184,7 +184,7 @@ fn on_xfs_every_way_to_write_is_found() {
     find_every_way_to_write(XFS);
 }
 
-/// A bypass makes all later passes read the whole file, so only the last step of a case may be one.
+/// A bypass makes all later passes read the entire file, so only the last step of a case may be one.
 fn find_every_way_to_write(mkfs: &str) {
     let disk = Disk::new(mkfs);
     let tracked = [
@@ -193,12 +193,12 @@ fn find_every_way_to_write(mkfs: &str) {
     // XFS reports each change of the size by `ftruncate` as a bypass, which would hide what the last step
     // does.
     let tracked = Vec::from_iter(tracked.into_iter().filter(|way| mkfs != XFS || *way != "grow"));
-    let place = || (1..1500u64).prop_map(|page| page * 4096);
-    let steps = vec((prop::sample::select(tracked), place()), 1..12);
+    let page_offset = || (1..1500u64).prop_map(|page| page * 4096);
+    let steps = vec((prop::sample::select(tracked), page_offset()), 1..12);
     for last in [
         "mmap", "direct", "head", "splice", "cut", "punch", "zero", "collapse", "insert",
     ] {
-        check(1, &(&steps, place()), async |(steps, at)| {
+        check(1, &(&steps, page_offset()), async |(steps, at)| {
             let (mut session, _) = start(&disk, 500).await;
             let mut writer = Command::new("/usr/bin/python3");
             writer

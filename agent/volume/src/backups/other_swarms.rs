@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_chooses_the_swarm_and_the_future_does_not_count() {
+    fn user_chooses_swarm_and_future_backups_are_ignored() {
         let backups = [
             backup("prod", 100),
             backup("prod", 900),

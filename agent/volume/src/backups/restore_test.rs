@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_can_write_to_nothing_of_the_host_or_the_task() {
+    fn restore_test_cannot_write_to_host_or_task() {
         let copy = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", copy.path().join("link")).unwrap();
         let dirs = ["db", "/srv/db"].map(|volume| VolumeDir {

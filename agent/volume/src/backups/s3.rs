@@ -272,8 +272,8 @@ impl Storage for S3 {
                 return Err(self.error_message(&format!("list {dir}"), status, &body));
             }
             let listed = parse_page(&String::from_utf8_lossy(&body));
-            let (page, next) = listed
-                .ok_or_else(|| format!("{} does not answer with a list of files", self.config.endpoint))?;
+            let (page, next) =
+                listed.ok_or_else(|| format!("{} did not return a list of files", self.config.endpoint))?;
             files.extend(page);
             match next {
                 Some(next) => token = Some(next),

@@ -212,7 +212,7 @@ async fn copy(
         .any(|result| matches!(result, Err(Error::DiskFull { .. })))
     {
         return Err(VolumeError::permanent(
-            "the node's disk has no room for the copy of the data that a backup needs while it runs",
+            "the node's disk has no space for the copy of the data that a backup needs while it runs",
         ));
     }
     let snapshot = sent?;

@@ -301,40 +301,40 @@ mod tests {
     use crate::local::paths::has_data;
 
     #[tokio::test(start_paused = true)]
-    async fn only_downloads_that_were_given_up_lose_their_folders() {
+    async fn sweep_removes_only_abandoned_downloads() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store {
             engine: Engine::new(dir.path().join("no-engine")),
             state_dir: dir.path().join("state"),
         };
         let preparer = Preparer::new(store);
-        let begin = async |volume: &str| {
+        let start_download = async |volume: &str| {
             let scratch = Scratch::for_volume(&preparer.store.state_dir, volume);
             let live = dir.path().join(volume).join("_data");
             let dirs = scratch.begin(&[(volume.to_string(), live)]).await.unwrap();
             std::fs::write(dirs[0].dir.join("half"), "").unwrap();
             scratch
         };
-        let has_folder = |volume: &str| has_data(&dir.path().join(volume)).unwrap();
-        let before_restart = begin("old").await;
+        let has_dir = |volume: &str| has_data(&dir.path().join(volume)).unwrap();
+        let before_restart = start_download("old").await;
         let test = async {
             sleep(SWEEP_RETRY_DELAY / 2).await;
             assert_eq!(
-                (has_folder("old"), before_restart.has_manifest()),
+                (has_dir("old"), before_restart.has_manifest()),
                 (false, Ok(false))
             );
 
-            let given_up = begin("given-up").await;
-            let busy = begin("busy").await;
+            let given_up = start_download("given-up").await;
+            let busy = start_download("busy").await;
             let lock = preparer.lock_for(&busy);
             let held = lock.lock().await;
             drop(NotifyOnDrop(&preparer.download_ended));
             sleep(2 * SWEEP_RETRY_DELAY).await;
-            assert_eq!(["given-up", "busy"].map(has_folder), [false, true]);
+            assert_eq!(["given-up", "busy"].map(has_dir), [false, true]);
             assert_eq!(given_up.has_manifest(), Ok(false));
             drop(held);
             sleep(2 * SWEEP_RETRY_DELAY).await;
-            assert!(!has_folder("busy"));
+            assert!(!has_dir("busy"));
         };
         tokio::select! {
             () = preparer.sweep() => unreachable!("the sweep runs for ever"),

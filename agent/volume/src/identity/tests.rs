@@ -164,7 +164,7 @@ async fn a_report_is_repeated_until_the_managers_have_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn items_from_the_cache_are_not_reported_on() {
+async fn cached_assignments_are_not_reported() {
     let reports = play(async |host| {
         host.desired.send_modify(|desired| desired.complete = false);
         host.change(add_volume);

@@ -119,7 +119,7 @@ async fn serve_requests(
         if let Some(sealed) = response.and_then(|response| Some(response.seal(&key_of(&response)?)))
             && let Err(error) = socket.send_to(&sealed, sender).await
         {
-            tracing::debug!(error = %chain(&error), "cannot answer a renewal of a lease");
+            tracing::debug!(error = %chain(&error), "cannot respond to a lease renewal");
         }
     }
 }
@@ -154,7 +154,7 @@ async fn vote<S, R>(
                 Err(error) => {
                     tracing::warn!(
                         error = error.text,
-                        "cannot store a vote, so no copy takes over by itself"
+                        "cannot store a vote, so no standby takes over automatically"
                     )
                 }
             }

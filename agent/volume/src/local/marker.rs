@@ -123,18 +123,18 @@ mod tests {
     fn markers_are_found_outside_of_the_data() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("docker");
-        let folder = dir.path().join("srv/db");
-        let name = folder.to_str().unwrap();
+        let data_dir = dir.path().join("srv/db");
+        let name = data_dir.to_str().unwrap();
         let markers = [
-            marked(name, &folder),
+            marked(name, &data_dir),
             marked("db", &root.join("volumes/db/_data")),
         ];
         index_dir(&root, name).unwrap();
         fs::write(root.join("volumes/metadata.db"), "").unwrap();
         assert_eq!(list_all(&root).unwrap(), markers);
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 0);
 
-        fs::remove_dir(&folder).unwrap();
+        fs::remove_dir(&data_dir).unwrap();
         remove("db", &root.join("volumes/db/_data")).unwrap();
         assert_eq!(list_all(&root).unwrap(), []);
     }

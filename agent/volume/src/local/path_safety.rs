@@ -14,7 +14,7 @@ use skep_common::{FileContext, FileError, if_found};
 /// The nearest parent of the directory that a user other than root may change.
 pub fn find_writable_parent(dir: &Path) -> Result<Option<&Path>, FileError> {
     for parent in dir.ancestors().skip(1) {
-        let found = if_found(fs::symlink_metadata(parent)).on_file("look at", parent)?;
+        let found = if_found(fs::symlink_metadata(parent)).on_file("inspect", parent)?;
         // ACLs need no separate check: one that lets somebody write also sets the group's write bit.
         if found.is_some_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0) {
             return Ok(Some(parent));
@@ -39,7 +39,7 @@ pub fn has_symlink_component(base: &Path, path: &str) -> Result<bool, FileError>
         candidates.push(base.join(name));
     }
     for candidate in &candidates {
-        let found = if_found(fs::symlink_metadata(candidate)).on_file("look at", candidate)?;
+        let found = if_found(fs::symlink_metadata(candidate)).on_file("inspect", candidate)?;
         let Some(found) = found else { continue };
         if found.is_symlink() || found.is_dir() && has_symlink_component(candidate, rest)? {
             return Ok(true);
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parent_that_others_may_change_is_found() {
+    fn detects_writable_parent() {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(root.path(), fs::Permissions::from_mode(0o775)).unwrap();
         assert_eq!(
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_on_the_way_to_a_mount_is_found() {
+    fn detects_symlink_in_mount_path() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("slots/1")).unwrap();
         fs::write(root.path().join("file"), "").unwrap();

@@ -86,7 +86,7 @@ impl VolumePaths {
 /// missing file.
 pub fn exists(path: &Path) -> Result<bool, FileError> {
     Ok(if_found(fs::symlink_metadata(path))
-        .on_file("look for", path)?
+        .on_file("check for", path)?
         .is_some())
 }
 
@@ -112,7 +112,7 @@ pub fn nearest_existing(dir: &Path) -> &Path {
 /// The device id of the file system that holds or would hold the directory.
 pub fn device_id(dir: &Path) -> Result<u64, FileError> {
     let path = nearest_existing(dir);
-    Ok(fs::metadata(path).on_file("look at", path)?.dev())
+    Ok(fs::metadata(path).on_file("inspect", path)?.dev())
 }
 
 /// Whether a rename from the directory into `parent` would cross a mount boundary, which is not possible.
@@ -138,7 +138,7 @@ pub fn failed_path_precondition(dir: &Path, reserved: &[&Path]) -> Result<Option
         return Ok(Some("has a symbolic link in its path".to_string()));
     }
     if !existing.is_dir() {
-        return Ok(Some("is not a folder".to_string()));
+        return Ok(Some("is not a directory".to_string()));
     }
     let mut reserved = reserved
         .iter()
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_files_and_own_folders_fail_the_precondition() {
+    fn links_files_and_internal_dirs_fail_precondition() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path().canonicalize().unwrap();
         fs::create_dir_all(root.join("data/docker")).unwrap();
@@ -176,7 +176,7 @@ mod tests {
                 "{path}"
             );
         }
-        assert!(failed_precondition("file").unwrap().contains("not a folder"));
+        assert!(failed_precondition("file").unwrap().contains("not a directory"));
         for path in ["data", "data/docker/volumes"] {
             assert!(
                 failed_precondition(path).unwrap().contains("belongs to Docker"),

@@ -125,24 +125,24 @@ impl Store {
     ) -> Result<Option<String>, VolumeError> {
         let dir = Path::new(volume);
         if check_path(volume).is_err() {
-            return Ok(Some("is not a folder that may be moved".to_string()));
+            return Ok(Some("is not a directory that may be moved".to_string()));
         }
         if let Some(reason) = in_place(|| failed_path_precondition(dir, &[docker, &self.state_dir]))? {
             return Ok(Some(reason));
         }
         if in_place(|| is_on_other_mount(dir, dir.parent().unwrap_or(dir)))? {
             return Ok(Some(
-                "is a mount point: keep the data in a folder inside it".to_string(),
+                "is a mount point: keep the data in a directory inside it".to_string(),
             ));
         }
         if let Some(parent) = in_place(|| find_writable_parent(dir))? {
             return Ok(Some(format!(
-                "is inside {}, which others than root may change: give that folder to root, with mode 755",
+                "is inside {}, which non-root users can modify: give that directory to root, with mode 755",
                 parent.display()
             )));
         }
         let writer = self.engine.find_parent_writer(dir).await?;
-        Ok(writer.map(|name| format!("is inside a folder that the container {name} may change: stop it, or mount that folder read-only")))
+        Ok(writer.map(|name| format!("is inside a directory that the container {name} may change: stop it, or mount that directory read-only")))
     }
 
     /// Finds a volume that the move may read or replace.
@@ -258,9 +258,7 @@ impl Store {
     pub async fn install(&self, assignment: &MoveAssignment) -> Result<(), VolumeError> {
         let all_paths = self.all_paths(assignment).await?;
         if all_paths.len() < assignment.volumes.len() {
-            return Err(VolumeError::permanent(
-                "somebody has removed a volume during the move",
-            ));
+            return Err(VolumeError::permanent("a volume was removed during the move"));
         }
         for (volume, paths) in &all_paths {
             in_place(|| ensure_no_symlink_mounts(assignment, volume, paths))?;

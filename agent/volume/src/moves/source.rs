@@ -102,7 +102,7 @@ async fn send(
         sleep(RETRY_DELAY).await;
     }
     Err(VolumeError::permanent(format!(
-        "the copy broke off {MAX_DISCONNECTS} times: {last_error}"
+        "the transfer was interrupted {MAX_DISCONNECTS} times: {last_error}"
     )))
 }
 

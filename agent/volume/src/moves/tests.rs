@@ -95,7 +95,7 @@ impl Target for Script {
     }
 
     async fn unpack(&self, _: &str) -> Result<(), VolumeError> {
-        Err(VolumeError::permanent("there is no copy"))
+        Err(VolumeError::permanent("there is no standby"))
     }
 
     async fn install(&self) -> Result<(), VolumeError> {
@@ -177,7 +177,7 @@ impl Participant {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_source_finishes_only_after_the_stop_and_retains_data_only_after_the_decision() {
+async fn source_finishes_after_stop_and_retains_data_after_decision() {
     let participant = Participant::start(true, MovePhase::Copying, Script::default());
     assert!(
         participant.after(10 * RETRY_TIMEOUT).await.is_empty(),
@@ -230,7 +230,7 @@ async fn the_source_repeats_a_last_pass_that_the_target_never_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_source_outlasts_a_restart_of_the_target_but_not_its_absence() {
+async fn source_tolerates_target_restart_but_not_absence() {
     let participant = Participant::source(MovePhase::Copying);
     participant.steps().await;
     let away = VolumeError::transient("no connection");
@@ -249,7 +249,7 @@ async fn the_source_outlasts_a_restart_of_the_target_but_not_its_absence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_source_gives_up_on_a_permanent_error_and_on_connections_that_keep_breaking() {
+async fn source_aborts_on_permanent_error_or_repeated_disconnects() {
     for (error, tries) in [
         (VolumeError::permanent("why"), 1),
         (VolumeError::transient("why"), MAX_DISCONNECTS),
@@ -265,7 +265,7 @@ async fn the_source_gives_up_on_a_permanent_error_and_on_connections_that_keep_b
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_target_installs_only_when_the_newest_session_of_each_volume_has_finished() {
+async fn target_installs_only_after_all_latest_sessions_finish() {
     let participant = Participant::start(false, MovePhase::Sending, Script::default());
     participant.fail("prepare", 1, &VolumeError::transient("Docker starts"));
     assert_eq!(participant.after(RETRY_TIMEOUT).await, ["prepare"; 2]);
@@ -309,7 +309,7 @@ async fn the_target_reports_a_full_disk_and_cleans_up_when_the_leader_agrees() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_target_that_restarts_goes_on_from_its_disk_and_the_phase() {
+async fn restarted_target_resumes_from_disk_and_phase() {
     let phases = [
         (MovePhase::Stopping, &[][..]),
         (MovePhase::Sending, &["install"][..]),

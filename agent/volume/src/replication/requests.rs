@@ -133,11 +133,11 @@ fn list(state: &ClusterState) -> Overview {
             .find(|group| replication.covers(group.node_id, &group.volumes));
         let reason = match group.map(|group| &group.settings) {
             _ if replication.is_forbidden => Some(format!(
-                "{} no longer allows this node, so the copy is removed within a day",
+                "{} no longer allows this node, so the standby copy is removed within a day",
                 labels::NODES
             )),
             Some(Ok(_)) if replication.expires_at != 0 => {
-                Some("another copy replaces it, so it is kept for a day".to_string())
+                Some("another standby replaces it, so it is kept for a day".to_string())
             }
             Some(Ok(_)) => None,
             Some(Err(left_out)) => Some(left_out.reason.clone()),
@@ -226,7 +226,7 @@ fn propose(
         groups.retain(is_gone);
     }
     match (groups.as_slice(), &volume) {
-        ([], Some(volume)) => bail!("no task uses {volume}, and it has no copy"),
+        ([], Some(volume)) => bail!("no task uses {volume}, and it has no standby"),
         ([], None) => bail!("no task has data on that node"),
         ([_, _, ..], Some(volume)) => {
             bail!("{volume} is on several nodes, each with data of its own: choose one with --from")
@@ -269,13 +269,13 @@ fn propose(
 fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyhow::Result<VolumeMove> {
     let planned =
         failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;
-    let (_, at) = confirmed.standby.as_ref().ok().context("there is no copy")?;
+    let (_, at) = confirmed.standby.as_ref().ok().context("there is no standby")?;
     let is_same = planned.volumes == confirmed.volumes
         && planned
             .recovery_point
             .as_ref()
             .is_some_and(|replication| replication.at >= *at);
-    ensure!(is_same, "the copies have changed: run the command again");
+    ensure!(is_same, "the standbys have changed: run the command again");
     Ok(VolumeMove {
         id: object_id(rand::random()),
         ..planned

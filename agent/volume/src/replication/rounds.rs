@@ -98,9 +98,9 @@ impl RoundRunner {
                 let pause_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX);
                 Ok(Commit { at, pause_ms })
             }
-            (Err(error), Some(_)) => Err(format!("a copy was skipped: {error}")),
+            (Err(error), Some(_)) => Err(format!("a sync was skipped: {error}")),
             (_, None) => Err(format!(
-                "a copy was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {MAX_PAUSE}. Large files need less time on XFS or btrfs"
+                "a sync was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {MAX_PAUSE}. Large files need less time on XFS or btrfs"
             )),
         })
     }

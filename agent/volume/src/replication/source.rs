@@ -78,7 +78,7 @@ async fn replicate(
         if publish(status, reported) {
             tracing::warn!(
                 error = error.text,
-                "a copy of volumes has stopped, and will be tried again"
+                "volume replication has stopped, and will be retried"
             );
         }
         sleep(max.min(first * (1 << failures.min(10)))).await;
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn skipped_rounds_come_ever_more_slowly_and_say_why() {
+    async fn skipped_rounds_back_off_and_report_reason() {
         let (log, error) = play(vec![skipped(), skipped(), skipped()], &[]).await;
         assert_eq!(
             (log.as_str(), error.as_str()),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connections_come_ever_more_slowly_until_a_round_succeeds() {
+    async fn reconnects_back_off_until_round_succeeds() {
         let full = || (0, Err(VolumeError::permanent("full")));
         let broken = || (0, Err(VolumeError::transient("broken")));
         let (log, error) = play(vec![full(), full(), (0, Ok(RoundOutcome::Done)), broken()], &[]).await;
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_interval_counts_at_once_and_a_pause_ends_the_round() {
+    async fn new_interval_applies_immediately_and_pause_ends_round() {
         let changes: [Change; 3] = [
             (5, |item| item.interval = 10 * SECOND),
             (20, |item| item.is_paused = true),

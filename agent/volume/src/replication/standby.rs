@@ -33,7 +33,7 @@ pub async fn run(
             ..status.borrow().clone()
         };
         if publish(status, reported) {
-            tracing::warn!(id, error = error.text, "cannot hold a copy of volumes");
+            tracing::warn!(id, error = error.text, "cannot store a standby copy");
         }
     };
     let state = loop {

@@ -86,7 +86,7 @@ impl StandbyStore {
             if state.at == 0 && needed > spare {
                 let [needed, spare] = [needed, spare].map(|bytes| bytes >> 20);
                 return Err(VolumeError::permanent(format!(
-                    "the disk has no room: the copy needs {needed} MiB, and {spare} MiB may be used"
+                    "not enough disk space: the standby copy needs {needed} MiB, and {spare} MiB may be used"
                 )));
             }
             Ok((
@@ -147,7 +147,7 @@ impl StandbyStore {
         {
             let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if !is_assigned(&id) && (dropped.contains(&id) || in_place(|| is_abandoned(&dir, generation))) {
-                tracing::info!(id, "removing a copy of volumes");
+                tracing::info!(id, "removing a standby copy");
                 blocking(move || disk::remove_dir_all(&dir).on_file("remove", &dir)).await?;
             }
         }

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_told() {
+    fn diff_contains_only_changes() {
         let before = device(&[(1, 1), (2, 2), (3, 3)]);
         assert_eq!(before.diff_from(&before), None);
         let after = device(&[(1, 1), (2, 9), (4, 4)]);

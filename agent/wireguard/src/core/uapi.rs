@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_told_in_the_protocols_words() {
+    fn encodes_change_as_uapi() {
         let peer = Peer {
             endpoint: "192.0.2.2:7948".parse().unwrap(),
             address: Ipv4Addr::new(248, 0, 0, 2),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_device_says_of_itself_is_read() {
+    fn parses_device_status() {
         let response = format!(
             "private_key={}\nlisten_port=7947\npublic_key={}\nendpoint=192.0.2.2:7947\npersistent_keepalive_interval=25\n\
              last_handshake_time_sec=1700000000\nlast_handshake_time_nsec=5\nrx_bytes=1\ntx_bytes=2\nallowed_ip=240.0.0.2/32\n\

@@ -89,23 +89,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn work_ends_with_its_place() {
+    async fn eviction_cancels_work() {
         let grace = Duration::from_secs(1);
-        let places = FairLimiter::new(Limits {
+        let limiter = FairLimiter::new(Limits {
             max_total: 1,
             max_per_client: 1,
             grace,
         });
         let client = IpAddr::from([192, 0, 2, 1]);
-        let first = places.acquire(client);
+        let first = limiter.acquire(client);
         let first = tokio::spawn(async move { first.run_until_evicted(pending::<()>()).await });
-        assert_eq!(places.acquire(client).run_until_evicted(async {}).await, None);
+        assert_eq!(limiter.acquire(client).run_until_evicted(async {}).await, None);
         tokio::time::sleep(grace).await;
         assert!(!first.is_finished());
-        let second = places.acquire(client);
+        let second = limiter.acquire(client);
         assert_eq!(first.await.unwrap(), None);
         assert_eq!(second.run_until_evicted(async { 7 }).await, Some(7));
         drop(second);
-        assert!(!places.acquire(client).is_evicted());
+        assert!(!limiter.acquire(client).is_evicted());
     }
 }

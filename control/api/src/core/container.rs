@@ -13,7 +13,7 @@ use crate::daemon::Addresses;
 /// The label that every task container has.
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
-/// A network endpoint that a create request asks for.
+/// A network endpoint named in a create request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndpointRequest {
     /// The network's name or id, as the client wrote it.
@@ -300,7 +300,7 @@ mod tests {
 
     use super::*;
 
-    fn placed(network: &str, address: &str) -> NewAttachment {
+    fn new_attachment(network: &str, address: &str) -> NewAttachment {
         NewAttachment {
             request: EndpointRequest {
                 network: network.to_string(),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn wishes_are_found() {
+    fn parses_endpoint_requests() {
         let body = json!({
             "HostConfig": {"NetworkMode": "app"},
             "NetworkingConfig": {"EndpointsConfig": {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_than_the_apis_are_seen() {
+    fn rejects_bodies_with_wrong_types() {
         let good = [
             json!({}),
             json!({"HostConfig": null, "NetworkingConfig": {"EndpointsConfig": {"a": null, "b": {"IPAMConfig": {}}}}}),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_have_any_case() {
+    fn keys_are_case_insensitive() {
         let mut body = json!({
             "hostconfig": {"networkMode": "app"},
             "NetworkingConfig": {"endpointsConfig": {"App": {"ipamconfig": {"ipv4address": "10.0.1.9"}}}},
@@ -382,9 +382,9 @@ mod tests {
     }
 
     #[test]
-    fn places_are_written() {
+    fn writes_attachments() {
         let mut body = json!({"HostConfig": {"NetworkMode": "app"}, "NetworkingConfig": null});
-        write_attachments(&mut body, &[placed("app", "10.0.1.5")]);
+        write_attachments(&mut body, &[new_attachment("app", "10.0.1.5")]);
         let expected = json!({
             "HostConfig": {"NetworkMode": "engine-app"},
             "NetworkingConfig": {"EndpointsConfig": {"app": {"IPAMConfig": {"IPv4Address": "10.0.1.5"}}}},

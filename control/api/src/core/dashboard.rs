@@ -329,14 +329,14 @@ pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_chan
 pub fn delta_event(old: &Snapshot, new: &Snapshot, at: Timestamp) -> Option<String> {
     let head = json!({"at": to_millis(at)}).to_string();
     let mut text = head.trim_end_matches('}').to_string();
-    let begin = text.len();
+    let start = text.len();
     if old.swarm != new.swarm {
         push_member(&mut text, "swarm", &new.swarm);
     }
     for ((kind, old), (_, new)) in kinds(old).into_iter().zip(kinds(new)) {
         dashboard_objects::push_changes(&mut text, kind, old, new);
     }
-    let has_changed = text.len() > begin;
+    let has_changed = text.len() > start;
     text.push('}');
     has_changed.then_some(text)
 }

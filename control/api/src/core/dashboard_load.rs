@@ -1,5 +1,5 @@
-//! Computes the load figures for the dashboard, as rates between two measurements of each node
-//! (`agent/monitoring/src/stats/`). The figures are rounded to the displayed precision, so that only visible
+//! Computes the load metrics for the dashboard, as rates between two measurements of each node
+//! (`agent/monitoring/src/stats/`). The values are rounded to the displayed precision, so that only visible
 //! changes are sent.
 
 use std::collections::BTreeMap;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_for_a_second() {
+    fn rates_are_per_second() {
         let shown = to_json(&load(
             &measure(10, 0, 1000),
             &measure(12, 3_000_000_000, 5000),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_started_again_counts_from_nothing() {
+    fn counters_reset_after_host_restart() {
         let shown = to_json(&load(&measure(10, 9_000_000_000, 7000), &measure(12, 0, 0), None));
         assert_eq!(shown["nodes"]["n1"]["cpu"], 0.0);
         assert_eq!(
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_would_see_is_not_told() {
+    fn invisible_changes_are_not_sent() {
         let first = load(&measure(10, 0, 0), &measure(12, 3_000_000_000, 100_000), None);
         let next = load(
             &measure(10, 0, 0),

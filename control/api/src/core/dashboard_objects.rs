@@ -89,8 +89,8 @@ mod tests {
         push_changes(&mut text, "some", &old, &new);
         push_all(&mut text, "all", &new);
         text.push('}');
-        let told: Value = serde_json::from_str(&text).unwrap();
+        let written: Value = serde_json::from_str(&text).unwrap();
         let expected = json!({"some": {"b": 5, "\"": 6, "gone": null}, "all": {"a": 1, "b": 5, "\"": 6}});
-        assert_eq!(told, expected);
+        assert_eq!(written, expected);
     }
 }

@@ -153,8 +153,8 @@ mod tests {
         ];
         let none = Objects::new();
         traffic.add(lines.join("\n").as_bytes());
-        let told = traffic.tick(&none);
-        let event: serde_json::Value = serde_json::from_str(&delta_event(&none, &told).unwrap()).unwrap();
+        let reported = traffic.tick(&none);
+        let event: serde_json::Value = serde_json::from_str(&delta_event(&none, &reported).unwrap()).unwrap();
         assert_eq!(
             event["edges"],
             json!({
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn steady_traffic_is_told_once() {
+    fn steady_traffic_is_sent_once() {
         let flow = json!({"node": "n1", "from": {"service": "web", "node": "n1"}, "to": {"service": "db", "node": "n2"}, "packets": 9, "bytes": 5000, "dropped": ""});
         let flow = flow.to_string();
         let mut traffic = Traffic::default();
@@ -174,7 +174,7 @@ mod tests {
         traffic.add(flow.as_bytes());
         let second = traffic.tick(&first);
         assert_eq!(delta_event(&first, &second), None);
-        let ended = (0..MAX_IDLE_TICKS).fold(second, |told, _| traffic.tick(&told));
+        let ended = (0..MAX_IDLE_TICKS).fold(second, |reported, _| traffic.tick(&reported));
         assert_eq!(ended.len(), 0);
     }
 

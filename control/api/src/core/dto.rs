@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_read_as_in_go() {
+    fn formats_times_like_go() {
         assert_eq!(
             format_time(1_700_000_000_123_450_000),
             "2023-11-14T22:13:20.12345Z"

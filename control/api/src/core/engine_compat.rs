@@ -88,19 +88,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_client_relies_on_and_the_engine_lacks_is_ours() {
+    fn emulates_only_features_the_engine_lacks() {
         let version = |text: &str| ApiVersion::parse(text).unwrap();
-        let is_ours = |client: Option<&str>, engine| {
+        let is_emulated = |client: Option<&str>, engine| {
             needs_emulation(client.map(version), version(engine), UNIQUE_NETWORK_NAMES)
         };
-        assert!(is_ours(Some("1.44"), "1.41"));
-        assert!(is_ours(None, "1.43"));
-        assert!(!is_ours(Some("1.43"), "1.41"));
-        assert!(!is_ours(Some("1.47"), "1.44"));
+        assert!(is_emulated(Some("1.44"), "1.41"));
+        assert!(is_emulated(None, "1.43"));
+        assert!(!is_emulated(Some("1.43"), "1.41"));
+        assert!(!is_emulated(Some("1.47"), "1.44"));
     }
 
     #[test]
-    fn names_are_checked_whatever_the_client_says() {
+    fn check_duplicate_is_forced_on() {
         let body = with_check_duplicate(br#"{"Name": "d", "checkDuplicate": false}"#).unwrap();
         let body: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body, json!({"Name": "d", "CheckDuplicate": true}));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_old_engine_leaves_out_is_told() {
+    fn reports_options_unsupported_by_old_engine() {
         let old = ApiVersion::parse("1.41").unwrap();
         let new = UNIQUE_NETWORK_NAMES;
         let body = json!({"HostConfig": {"Annotations": {}}, "Healthcheck": {"StartInterval": 0}});
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_without_a_name_have_one_of_the_engines() {
+    fn detects_anonymous_volumes() {
         assert!(is_anonymous(&"0a".repeat(32)));
         assert!(!is_anonymous("data") && !is_anonymous(&"xy".repeat(32)));
     }

@@ -242,8 +242,8 @@ mod tests {
     }
 
     #[test]
-    fn a_service_lives() {
-        let told = |old: &ClusterState, new: &ClusterState| {
+    fn service_lifecycle_events() {
+        let events_between = |old: &ClusterState, new: &ClusterState| {
             changes(old, new, 9)
                 .into_iter()
                 .map(|event| format!("{} {} {:?}", event.kind, event.action, event.attributes))
@@ -252,19 +252,19 @@ mod tests {
         let none = state(None);
         let one = state(Some(web(1, None)));
         let two = state(Some(web(2, Some("updating"))));
-        assert_eq!(told(&none, &one), [r#"service create {"name": "web"}"#]);
+        assert_eq!(events_between(&none, &one), [r#"service create {"name": "web"}"#]);
         assert_eq!(
-            told(&one, &two),
+            events_between(&one, &two),
             [
                 r#"service update {"name": "web", "replicas.new": "2", "replicas.old": "1", "updatestate.new": "updating"}"#
             ]
         );
-        assert_eq!(told(&two, &none), [r#"service remove {"name": "web"}"#]);
-        assert!(told(&two, &two).is_empty());
+        assert_eq!(events_between(&two, &none), [r#"service remove {"name": "web"}"#]);
+        assert!(events_between(&two, &two).is_empty());
     }
 
     #[test]
-    fn filters_choose() {
+    fn filters_select_events() {
         let event = &changes(&state(None), &state(Some(web(1, None))), 1)[0];
         let passes = |text| event.matches(&Filters::parse_any(text).unwrap());
         assert!(passes(""));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn accesses_to_containers_are_not_in_the_swarm_s_scope() {
+    fn container_access_events_are_not_swarm_scoped() {
         let filters = Filters::parse_any(r#"{"scope":{"swarm":true}}"#).unwrap();
         let passes = |kind| {
             let event = Event {

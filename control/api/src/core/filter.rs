@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_are_read() {
+    fn parses_both_filter_formats() {
         let list = Filters::parse(r#"{"name":["a","b"]}"#, &["name"]).unwrap();
         let map = Filters::parse(r#"{"name":{"a":true,"b":true,"c":false}}"#, &["name"]).unwrap();
         assert_eq!(list, map);

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn id_then_name_then_prefix() {
+    fn lookup_prefers_id_then_name_then_prefix() {
         let state = state(&[("ab1", "x"), ("ab2", "ab1"), ("cd", "ab")]);
         assert_eq!(service(&state, "ab1").unwrap().id, "ab1");
         assert_eq!(service(&state, "ab").unwrap().id, "cd");

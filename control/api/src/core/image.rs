@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references() {
+    fn validates_image_references() {
         let digest = format!("web@sha256:{}", "a".repeat(64));
         for good in [
             "busybox",

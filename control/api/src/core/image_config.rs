@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_covers_what_a_container_gets_and_nothing_else() {
+    fn digest_covers_only_container_settings() {
         let inspected = json!({
             "Architecture": "amd64", "Os": "linux", "Created": "today", "RootFS": {"Layers": ["sha256:1"]},
             "Config": {"Hostname": "", "Image": "parent", "User": "", "Labels": null, "Cmd": ["sh"],

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_mean_the_same_in_any_case_but_for_the_users_own() {
+    fn keys_are_case_insensitive_except_user_defined() {
         let value = json!({
             "name": "web", "LABELS": {"Name": "x", "name": "y"}, "Mode": {"replicated": {"replicas": 2}},
             "tasktemplate": {"ContainerSpec": {"dnsconfig": {"options": ["a"]}, "tty": true, "user": null}},
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_and_where() {
+    fn errors_include_cause_and_path() {
         let refusal = |value: Value| read::<ServiceSpec>(value).unwrap_err().to_string();
         let mounts = json!([{"Target": "/a"}, {"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": "1g"}}]);
         assert_eq!(

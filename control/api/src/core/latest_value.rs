@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reader_hears_what_it_missed() {
+    fn lagging_readers_catch_up() {
         let event = |old: &u32, new: &u32| (old != new).then(|| Bytes::from(format!("{old} to {new}")));
         let first = Latest::new(1);
         assert!(first.next(1, event).is_none());

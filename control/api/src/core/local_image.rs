@@ -22,7 +22,7 @@ pub enum Source {
 /// How the client has produced a request's spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The client has built the whole spec, as `docker stack deploy` does.
+    /// The client has built the full spec, as `docker stack deploy` does.
     Built,
     /// `docker service update` has edited the stored spec.
     Update,
@@ -50,7 +50,7 @@ pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
 /// Chooses the source.
 ///
 /// # Errors
-/// The label asks for a local image, but the name is not a tag.
+/// The label requests a local image, but the name is not a tag.
 pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, String> {
     let name = &spec.task.container.image;
     let label = labels::flag(&spec.labels, LABEL);
@@ -72,7 +72,7 @@ pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Resu
 }
 
 /// `--image` with the same tag is not visible in a request, so an [`Origin::Update`] that changes nothing counts
-/// as one. Any other edit, except `--force`, must not deploy a build that nobody has asked for.
+/// as one. Any other edit, except `--force`, must not deploy a build that was not requested.
 fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let [new, stored] = [spec, &old.spec].map(|spec| {
         let mut spec = spec.clone();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_and_the_label_choose_the_source() {
+    fn name_and_label_select_image_source() {
         let of = |image, label| source(&spec(image, label), Origin::Built, None);
         assert_eq!(of("shop/web:1", None), Ok(Source::Detect));
         assert_eq!(of("web", Some("false")), Ok(Source::Registry));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_of_something_else_keeps_the_image() {
+    fn unrelated_edit_keeps_image() {
         let mut old = Service {
             spec: spec("web", None),
             ..Service::default()
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_a_local_image_has_pulled_its_tag() {
+    fn tag_without_local_image_counts_as_pulled() {
         let mut old = Service {
             spec: spec("web:1@sha256:1", None),
             ..Service::default()

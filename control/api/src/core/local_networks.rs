@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn references() {
+    fn resolves_network_references() {
         let local_networks = local_networks();
         assert_eq!(local_networks.find_exact("app").unwrap().network_id, "swarmid");
         assert_eq!(

@@ -261,13 +261,13 @@ mod tests {
         let mut out = Vec::new();
         let plain = LogFormat {
             details: Vec::new(),
-            ..style(false, false)
+            ..log_format(false, false)
         };
         plain.write(stream, text.as_bytes(), &mut out);
         out
     }
 
-    fn style(timestamps: bool, tty: bool) -> LogFormat {
+    fn log_format(timestamps: bool, tty: bool) -> LogFormat {
         LogFormat {
             details: vec!["b=c".to_string()],
             engine_timestamps: timestamps,
@@ -281,13 +281,13 @@ mod tests {
         Rewriter::new(LogFormat {
             details: Vec::new(),
             engine_timestamps: true,
-            ..style(false, tty)
+            ..log_format(false, tty)
         })
     }
 
     #[test]
-    fn an_endless_frame_is_noticed() {
-        let mut log = Rewriter::new(style(false, false));
+    fn detects_oversized_frame() {
+        let mut log = Rewriter::new(log_format(false, false));
         log.push(&[0xff; MAX_LINE_SIZE]);
         assert!(!log.is_overfull());
         log.push(&vec![0; MAX_BUFFERED]);
@@ -295,24 +295,24 @@ mod tests {
     }
 
     #[test]
-    fn details_stand_after_the_time() {
-        let mut rewriter = Rewriter::new(style(true, false));
+    fn details_follow_timestamp() {
+        let mut rewriter = Rewriter::new(log_format(true, false));
         let out = rewriter.push(&frame(STDERR, "2026-11-24T06:32:22Z  an error\n"));
         assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c an error\n"));
-        let mut rewriter = Rewriter::new(style(true, false));
+        let mut rewriter = Rewriter::new(log_format(true, false));
         let out = rewriter.push(&frame(STDERR, "2026-11-24T06:32:22Z b=x,label=1 an error\n"));
         assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c,label=1 an error\n"));
     }
 
     #[test]
-    fn a_terminal_has_no_frames() {
-        let mut rewriter = Rewriter::new(style(false, true));
+    fn tty_log_has_no_frames() {
+        let mut rewriter = Rewriter::new(log_format(false, true));
         assert_eq!(rewriter.push(b" one\n tw"), b"b=c one\n");
         assert_eq!(rewriter.finish(), b"b=c tw");
     }
 
     #[test]
-    fn a_log_goes_on_behind_the_last_line_that_was_read() {
+    fn resumes_after_last_line_read() {
         let line =
             |second: u32, text: &str| frame(STDOUT, &format!("2026-11-24T06:32:{second:02}.5Z {text}\n"));
         let mut log = followed(false);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_silences_no_log() {
+    fn backward_clock_step_drops_no_lines() {
         let line = |time: &str| frame(STDOUT, &format!("2026-11-24T{time}Z x\n"));
         let mut log = followed(false);
         assert!(!log.push(&line("09:00:00")).is_empty());
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminals_long_line_comes_in_parts_with_a_time_each() {
+    fn long_tty_line_is_split_with_timestamps() {
         let mut log = followed(true);
         let long = "x".repeat(MAX_LINE_SIZE);
         let stream =
@@ -351,7 +351,7 @@ mod tests {
         let got: Vec<u8> = stream
             .as_bytes()
             .chunks(1000)
-            .flat_map(|piece| log.push(piece))
+            .flat_map(|chunk| log.push(chunk))
             .collect();
         assert_eq!(String::from_utf8(got).unwrap(), format!("{long}end\r\n"));
         assert_eq!(log.finish(), b"$ ");
@@ -359,11 +359,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(lines in prop::collection::vec("[a-z ]{0,20}\n", 0..8), cut in 1usize..40) {
+        fn output_is_independent_of_chunking(lines in prop::collection::vec("[a-z ]{0,20}\n", 0..8), cut in 1usize..40) {
             let stream: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!(" {line}"))).collect();
             let expected: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!("b=c {line}"))).collect();
-            let mut rewriter = Rewriter::new(style(false, false));
-            let got: Vec<u8> = stream.chunks(cut).flat_map(|piece| rewriter.push(piece)).collect();
+            let mut rewriter = Rewriter::new(log_format(false, false));
+            let got: Vec<u8> = stream.chunks(cut).flat_map(|chunk| rewriter.push(chunk)).collect();
             prop_assert_eq!(got, expected);
         }
     }

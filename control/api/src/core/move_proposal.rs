@@ -224,7 +224,8 @@ fn space_after(
             return Err(format!("on {name}, {volume} {reason}"));
         }
         let disk = target.inventory.disks.get(volume);
-        let disk = *disk.ok_or_else(|| format!("{name} cannot tell how much room it has for {volume}"))?;
+        let disk =
+            *disk.ok_or_else(|| format!("{name} cannot determine how much space it has for {volume}"))?;
         let free = after
             .entry(disk)
             .or_insert(target.inventory.free.get(&disk).copied().unwrap_or(0));
@@ -235,8 +236,11 @@ fn space_after(
             .unwrap_or(0);
         let needs = bytes.div_ceil(1 << 20);
         let has = *free >> 20;
-        let no_space_error =
-            || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
+        let no_space_error = || {
+            format!(
+                "{name} has too little disk space: {volume} needs {needs} MiB, and {has} MiB are available"
+            )
+        };
         *free = free.checked_sub(bytes).ok_or_else(no_space_error)?;
     }
     Ok(after)
@@ -431,13 +435,19 @@ mod tests {
             },
         ];
         let seeds: Vec<String> = seeds.iter().map(|seed| seed.to_string()).collect();
-        let wish = MoveSelection {
+        let selection = MoveSelection {
             seeds: &seeds,
             to,
             is_named,
         };
         let own = inventory(0, &[("a", 6), ("b", 6), ("c", 1)]);
-        let proposal = propose(&VolumeUsers::on_node(&state, "n1"), &from, &own, &wish, targets);
+        let proposal = propose(
+            &VolumeUsers::on_node(&state, "n1"),
+            &from,
+            &own,
+            &selection,
+            targets,
+        );
         let moves = proposal.moves.into_iter().map(|one| one.to);
         moves
             .chain(proposal.stays.into_iter().map(|staying| staying.reason))
@@ -448,13 +458,13 @@ mod tests {
     fn space_is_counted_across_moves_and_unused_volumes_stay_together() {
         let outcome = outcome(&["a", "b"], None, false);
         assert!(
-            outcome[0] == "n3" && outcome[1].starts_with("n3 has no room: b needs"),
+            outcome[0] == "n3" && outcome[1].starts_with("n3 has too little disk space: b needs"),
             "{outcome:?}"
         );
     }
 
     #[test]
-    fn only_the_user_lets_a_volume_replace_one_of_the_same_name() {
+    fn replacing_same_name_volume_needs_user_consent() {
         assert!(outcome(&["c"], Some("n2"), false)[0].contains("n3 has a volume of the same name"));
         assert_eq!(outcome(&["c"], None, true), ["n2"]);
         assert_eq!(outcome(&["c"], Some("n3"), true), ["n3"]);

@@ -39,10 +39,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn never_invents_a_taken_name() {
+    fn never_generates_taken_name() {
         let mut taken = BTreeSet::new();
-        for chance in 0..600 {
-            let name = generate(chance * 7919, |name| taken.contains(name));
+        for seed in 0..600 {
+            let name = generate(seed * 7919, |name| taken.contains(name));
             assert!(taken.insert(name));
         }
     }

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_be_another_path() {
+    fn names_cannot_alter_the_path() {
         for name in ["", ".", "..", "../info", "a//b", "a/", "/a", "a/../b"] {
             assert_eq!(encode_name(name), None, "{name}");
         }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_means_the_newest_task_that_runs() {
+    fn slot_resolves_to_newest_running_task() {
         let mut state = ClusterState::default();
         for task in [
             task("old", 1, TaskState::Shutdown, 1, "0123456789abcd"),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_a_service_lead_to_a_task_that_runs() {
+    fn service_port_resolves_to_running_task() {
         let mut state = ClusterState::default();
         let to = |state: &ClusterState, reference: &str, own: &str| {
             forward_target(state, reference, own).map(|task| task.id.clone())
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_knows_its_own() {
+    fn worker_resolves_local_tasks() {
         let mut task = TaskAssignment {
             id: ID.to_string(),
             slot: 3,
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_other_containers_are_left_alone() {
+    fn other_container_names_are_not_resolved() {
         for name in ["db", "cafe", "my.app", "my.app.1", "json", "web.", "a.1.b"] {
             assert!(!is_task_name(name) && !is_container_id(name), "{name}");
         }

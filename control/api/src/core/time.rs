@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_clients() {
+    fn parses_client_timestamps() {
         assert_eq!(parse_timestamp("1700000000"), Some(1_700_000_000_000_000_000));
         assert_eq!(
             parse_timestamp("1700000000.000000012"),

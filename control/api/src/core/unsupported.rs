@@ -1,6 +1,6 @@
 //! Refuses the Swarm features that Skep does not have yet ("... is not supported by Skep yet"). Examples are
 //! plugin services, cluster volumes, credential specs, secret drivers, external certificate authorities and
-//! `--ca-cert`. Ignoring such a feature would give users something other than what they asked for.
+//! `--ca-cert`. Ignoring such a feature would give users something other than what they requested.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_asks_for_nothing_is_not_refused() {
+    fn empty_options_are_accepted() {
         let container = json!({
             "Privileges": {"CredentialSpec": null, "SELinuxContext": null, "NoNewPrivileges": false},
             "Secrets": [], "Configs": [], "Isolation": "default",

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_are_split() {
+    fn splits_version_prefix() {
         assert_eq!(split("/_ping"), Ok((None, "/_ping")));
         assert_eq!(split("/v1.41/nodes/x"), Ok((Some(v("1.41")), "/nodes/x")));
         assert_eq!(split("/volumes"), Ok((None, "/volumes")));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn advertised_and_mapped() {
+    fn advertises_and_maps_versions() {
         assert_eq!(advertised(Some(v("1.41"))), v("1.44"));
         assert_eq!(advertised(Some(v("1.47"))), v("1.47"));
         assert_eq!(advertised(Some(v("1.60"))), v("1.53"));

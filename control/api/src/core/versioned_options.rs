@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_dropped_before_its_version_and_kept_from_it_on() {
+    fn options_are_dropped_below_their_api_version() {
         let spec = |mode: Value, options: Option<Value>, score: Option<i64>, replicas: Option<u64>| {
             let mut spec = json!({
                 "Labels": {}, "Mode": mode,

@@ -165,14 +165,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_use_what_their_tasks_mount_on_this_node() {
+    fn volume_usage_counts_local_running_tasks() {
         let mut state = ClusterState::default();
-        let places = [
+        let placements = [
             ("db", "one", TaskState::Running),
             ("old", "one", TaskState::Shutdown),
             ("copy", "two", TaskState::Running),
         ];
-        for (name, node, task_state) in places {
+        for (name, node, task_state) in placements {
             let mut task = Task {
                 id: name.to_string(),
                 node_id: node.to_string(),

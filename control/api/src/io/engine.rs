@@ -41,22 +41,22 @@ const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    #[error("the Docker Engine of this node does not answer on {socket}: {source}")]
+    #[error("the Docker Engine of this node does not respond on {socket}: {source}")]
     Connect { socket: String, source: std::io::Error },
     #[error("the Docker Engine of this node did not accept a connection on {socket} within {} s", CONNECT_TIMEOUT.as_secs())]
     ConnectTimeout { socket: String },
-    #[error("the Docker Engine of this node broke off its answer: {0}")]
+    #[error("the Docker Engine of this node interrupted its response: {0}")]
     Http(#[source] hyper::Error),
-    #[error("asking the Docker Engine of this node for {path}: {source}")]
+    #[error("querying the Docker Engine of this node for {path}: {source}")]
     Build {
         path: String,
         source: hyper::http::Error,
     },
-    #[error("the Docker Engine of this node did not answer {path} within {seconds} s")]
+    #[error("the Docker Engine of this node did not respond to {path} within {seconds} s")]
     Timeout { path: String, seconds: u64 },
-    #[error("reading the answer of the Docker Engine of this node to {path}: {source}")]
+    #[error("reading the response of the Docker Engine of this node to {path}: {source}")]
     Read { path: String, source: BoxError },
-    #[error("the answer of the Docker Engine of this node to {path} is not JSON: {source}")]
+    #[error("the response of the Docker Engine of this node to {path} is not JSON: {source}")]
     Json { path: String, source: serde_json::Error },
 }
 
@@ -107,7 +107,7 @@ impl Engine {
         }
     }
 
-    /// Sends one of Skep's own requests, with an optional JSON body, and reads the whole response.
+    /// Sends one of Skep's own requests, with an optional JSON body, and reads the full response.
     pub async fn request(
         &self,
         method: Method,
@@ -212,7 +212,7 @@ fn not_found(message: String) -> (StatusCode, Value) {
     (StatusCode::NOT_FOUND, json!({"message": message}))
 }
 
-/// Reads a whole response from the Engine. More than 64 MiB is an error.
+/// Reads a full response from the Engine. More than 64 MiB is an error.
 pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
     read_at_most(body, path, MAX_RESPONSE_SIZE).await
 }
@@ -221,7 +221,7 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
 /// parsed.
 pub const MAX_NODE_RESPONSE: usize = 4 << 20;
 
-/// Reads a whole response of another node.
+/// Reads a full response from another node.
 pub async fn read_from_node(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
     read_at_most(body, path, MAX_NODE_RESPONSE).await
 }
@@ -237,10 +237,10 @@ async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<By
     Ok(collected.to_bytes())
 }
 
-/// Reads a whole response from the Engine as JSON. Fails with status 502 if it is not JSON.
+/// Reads a full response from the Engine as JSON. Fails with status 502 if it is not JSON.
 pub async fn read_json_response<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
     serde_json::from_slice(&read(body, path).await?).map_err(|error| {
-        let text = format!("the Docker Engine's answer is not JSON: {error}");
+        let text = format!("the Docker Engine's response is not JSON: {error}");
         api_error(StatusCode::BAD_GATEWAY, text)
     })
 }
@@ -259,7 +259,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers each `/version` after a minute, with a newer version than before.
+    /// Responds to each `/version` after a minute, with a newer version than before.
     async fn slow_engine(listener: UnixListener) {
         for minor in 41.. {
             let (mut stream, _) = listener.accept().await.unwrap();

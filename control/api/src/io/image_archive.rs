@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_gets_only_what_was_verified() {
+    fn engine_receives_only_verified_content() {
         let mut config = config("serve");
         // Go would read this field as `Entrypoint`.
         config["config"]["entrypoint"] = json!(["attack"]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn another_image_or_a_short_archive_gets_no_manifest() {
+    fn wrong_or_truncated_archive_gets_no_manifest() {
         let complete = archive(&config("serve"));
         for (input, reason) in [
             (&archive(&config("attack"))[..], "another digest"),

@@ -27,7 +27,7 @@ use crate::core::query::encode;
 use crate::daemon::ApiError;
 use crate::response::{Body, BoxError, api_error, channel_body, empty_body, unavailable};
 
-/// How long the sender may be silent. The classic store copies a whole image to a temporary directory before it
+/// How long the sender may be silent. The classic store copies the image to a temporary directory before it
 /// sends the first byte. The keepalives of the connection detect a dead node much sooner.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_sender_is_read_until_it_falls_silent() {
+    async fn slow_sender_is_read_until_idle_timeout() {
         let slow = stream::iter(0..3).then(|_| async {
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
             io::Result::Ok(Frame::data(Bytes::from_static(b"data")))

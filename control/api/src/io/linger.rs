@@ -1,5 +1,5 @@
 //! Keeps a connection open for a moment after the API has refused its request. A client that is still sending
-//! can then read the error. Closing before the whole body is read would reset the connection, and the client
+//! can then read the error. Closing before the full body is read would reset the connection, and the client
 //! might never see the response.
 
 use std::io;

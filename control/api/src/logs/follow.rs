@@ -1,4 +1,4 @@
-//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the
+//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to warn the
 //! client that lines are missing, and when a log has ended.
 
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ enum Action {
     Wait,
     /// The task's node is down, and may come back.
     NodeDown,
-    /// The log has ended for good.
+    /// The log has ended permanently.
     End,
 }
 
@@ -39,8 +39,8 @@ enum Action {
 fn next_action(state: &ClusterState, task: &Task) -> Action {
     let has_container = task.status.container.is_some();
     let is_over = has_ended(task);
-    let has_begun = is_over || task.status.state() >= TaskState::Starting;
-    match (has_container && has_begun, state.may_run(&task.node_id)) {
+    let has_started = is_over || task.status.state() >= TaskState::Starting;
+    match (has_container && has_started, state.may_run(&task.node_id)) {
         (true, true) => Action::Read,
         _ if is_over => Action::End,
         (true, false) => Action::NodeDown,
@@ -124,7 +124,7 @@ impl Follower {
             let mut log = Rewriter::new(self.collector.log_format(task, true));
             if self.query.get("tail").parse::<u64>().is_ok() {
                 // With `--tail`, resume from now if the stream breaks before its first line. Otherwise the
-                // client would get the whole log.
+                // client would get the full log.
                 log.start_at(now());
             }
             log
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_read_once_its_container_was_started_and_while_its_node_is_there() {
+    fn log_is_read_only_if_container_started_and_node_is_up() {
         let state = |node: NodeState| {
             let node = Node {
                 state: node as i32,

@@ -36,7 +36,7 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         Some(overlay) if allows_swarm_scope => {
             return ok(&inspect_overlay(api, &local_networks, overlay, options).await?);
         }
-        // The client asked for another scope. Do not ask the Engine, because it would reveal the overlay's
+        // The client requested another scope. Skip the Engine, because it would reveal the overlay's
         // local network.
         Some(_) => {
             let message = format!("network {reference} not found");

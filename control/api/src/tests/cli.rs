@@ -8,12 +8,12 @@ use tokio::time::{Duration, timeout};
 use super::{TestServer, inactive, manager};
 
 /// Runs `docker ...` and returns its standard output. On failure, the error is its standard error.
-pub async fn docker(served: &TestServer, arguments: &[&str]) -> Result<String, String> {
-    let socket = format!("unix://{}", served.dir.path().join("skep.sock").display());
+pub async fn docker(server: &TestServer, arguments: &[&str]) -> Result<String, String> {
+    let socket = format!("unix://{}", server.dir.path().join("skep.sock").display());
     let output = Command::new("docker")
         .args(["-H", &socket])
         .args(arguments)
-        .env("DOCKER_CONFIG", served.dir.path())
+        .env("DOCKER_CONFIG", server.dir.path())
         .env_remove("DOCKER_API_VERSION")
         .stdin(Stdio::null())
         .kill_on_drop(true)
@@ -32,8 +32,8 @@ pub async fn docker(served: &TestServer, arguments: &[&str]) -> Result<String, S
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn a_user_runs_a_service() {
-    let served = inactive().await;
-    let init = docker(&served, &["swarm", "init", "--advertise-addr", "192.0.2.1"])
+    let server = inactive().await;
+    let init = docker(&server, &["swarm", "init", "--advertise-addr", "192.0.2.1"])
         .await
         .unwrap();
     assert!(
@@ -41,7 +41,7 @@ async fn a_user_runs_a_service() {
         "{init}"
     );
     let nodes = docker(
-        &served,
+        &server,
         &[
             "node",
             "ls",
@@ -52,11 +52,11 @@ async fn a_user_runs_a_service() {
     .await
     .unwrap();
     assert_eq!(nodes, "one Ready Leader true\n");
-    docker(&served, &["network", "create", "-d", "overlay", "app"])
+    docker(&server, &["network", "create", "-d", "overlay", "app"])
         .await
         .unwrap();
     let networks = docker(
-        &served,
+        &server,
         &["network", "ls", "--format", "{{.Name}} {{.Driver}} {{.Scope}}"],
     )
     .await
@@ -66,7 +66,7 @@ async fn a_user_runs_a_service() {
         "app overlay swarm\nbridge bridge local\ningress overlay swarm\n"
     );
     let created = docker(
-        &served,
+        &server,
         &[
             "service",
             "create",
@@ -85,7 +85,7 @@ async fn a_user_runs_a_service() {
     let created = created.await.unwrap();
     assert!(created.contains("converged"), "{created}");
     let services = docker(
-        &served,
+        &server,
         &[
             "service",
             "ls",
@@ -97,7 +97,7 @@ async fn a_user_runs_a_service() {
     .unwrap();
     assert_eq!(services, "web replicated 3/3 *:8080->80/tcp\n");
     let tasks = docker(
-        &served,
+        &server,
         &[
             "service",
             "ps",
@@ -109,32 +109,32 @@ async fn a_user_runs_a_service() {
     .await
     .unwrap();
     assert_eq!(tasks, "web.1 one Running\nweb.2 one Running\nweb.3 one Running\n");
-    let pretty = docker(&served, &["service", "inspect", "--pretty", "web"])
+    let pretty = docker(&server, &["service", "inspect", "--pretty", "web"])
         .await
         .unwrap();
     assert!(
         pretty.contains("Networks: app") && pretty.contains("PublishedPort = 8080"),
         "{pretty}"
     );
-    docker(&served, &["service", "scale", "web=1"]).await.unwrap();
-    docker(&served, &["service", "update", "--env-add", "A=b", "web"])
+    docker(&server, &["service", "scale", "web=1"]).await.unwrap();
+    docker(&server, &["service", "update", "--env-add", "A=b", "web"])
         .await
         .unwrap();
-    docker(&served, &["service", "rollback", "web"]).await.unwrap();
-    docker(&served, &["node", "update", "--label-add", "disk=ssd", "one"])
+    docker(&server, &["service", "rollback", "web"]).await.unwrap();
+    docker(&server, &["node", "update", "--label-add", "disk=ssd", "one"])
         .await
         .unwrap();
     let label = docker(
-        &served,
+        &server,
         &["node", "inspect", "self", "--format", "{{.Spec.Labels.disk}}"],
     )
     .await
     .unwrap();
     assert_eq!(label, "ssd\n");
-    docker(&served, &["service", "rm", "web"]).await.unwrap();
-    docker(&served, &["network", "rm", "app"]).await.unwrap();
+    docker(&server, &["service", "rm", "web"]).await.unwrap();
+    docker(&server, &["network", "rm", "app"]).await.unwrap();
     let info = docker(
-        &served,
+        &server,
         &[
             "info",
             "--format",
@@ -179,8 +179,8 @@ async fn a_user_deploys_a_stack() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
-async fn modes_show_what_swarm_shows() {
-    let served = manager().await;
+async fn service_modes_match_swarm_output() {
+    let server = manager().await;
     let modes: [(&str, &[&str]); 3] = [
         ("all", &["--mode", "global"]),
         ("each", &["--mode", "global-job"]),
@@ -198,21 +198,21 @@ async fn modes_show_what_swarm_shows() {
     ];
     for (name, options) in modes {
         let create = ["service", "create", "--detach", "--name", name];
-        docker(&served, &[&create[..], options, &["busybox"]].concat())
+        docker(&server, &[&create[..], options, &["busybox"]].concat())
             .await
             .unwrap();
     }
     let format = "{{.Name}} {{.Mode}} {{.Replicas}}";
-    let services = docker(&served, &["service", "ls", "--format", format])
+    let services = docker(&server, &["service", "ls", "--format", format])
         .await
         .unwrap();
     let shown =
         "all global 1/1\neach global job 0/0 (1/1 completed)\nwork replicated job 0/2 (3/3 completed)\n";
     assert_eq!(services, shown);
     let jobs = ["service", "ls", "--quiet", "--filter", "mode=global-job"];
-    assert_eq!(docker(&served, &jobs).await.unwrap().lines().count(), 1);
+    assert_eq!(docker(&server, &jobs).await.unwrap().lines().count(), 1);
     let error = docker(
-        &served,
+        &server,
         &["service", "update", "--detach", "--replicas", "4", "all"],
     )
     .await;

@@ -12,96 +12,96 @@ fn filters(value: &Value) -> String {
 }
 
 #[tokio::test]
-async fn one_name_is_one_network() {
-    let served = manager().await;
-    served
+async fn network_names_are_unique() {
+    let server = manager().await;
+    server
         .engine
         .respond_with("POST /networks/create", 201, json!({"Id": "n1", "Warning": ""}));
-    for (version, told) in [("v1.44", json!(true)), ("v1.43", Value::Null)] {
+    for (version, check_duplicate) in [("v1.44", json!(true)), ("v1.43", Value::Null)] {
         let body = json!({"Name": "lan", "Driver": "bridge"});
         let path = format!("/{version}/networks/create");
-        assert_eq!(served.call("POST", &path, Some(body)).await.0, 201);
-        let sent = served.engine.body_of("/networks/create");
-        assert_eq!(sent["CheckDuplicate"], told, "{version}");
+        assert_eq!(server.call("POST", &path, Some(body)).await.0, 201);
+        let sent = server.engine.body_of("/networks/create");
+        assert_eq!(sent["CheckDuplicate"], check_duplicate, "{version}");
     }
 }
 
 /// With a real Engine and real drivers: `tests/tests/cluster/node_lifecycle/plugins.rs`.
 #[tokio::test]
 async fn an_installed_plugin_is_not_called_legacy() {
-    let served = manager().await;
+    let server = manager().await;
     let global = json!({"message": "cannot downgrade network scope for weave networks"});
-    served.engine.respond_with("POST /networks/create", 403, global);
-    served
+    server.engine.respond_with("POST /networks/create", 403, global);
+    server
         .engine
         .respond_with("GET /plugins/weave/json", 200, json!({}));
     let body = json!({"Name": "x", "Driver": "weave", "scope": ""});
-    let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
+    let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
     let text = "a network of the swarm with the driver of a plugin is not supported by Skep yet";
-    assert_eq!((status, &answer["message"]), (501, &json!(text)));
-    let sent = served.engine.body_of("/networks/create");
+    assert_eq!((status, &response["message"]), (501, &json!(text)));
+    let sent = server.engine.body_of("/networks/create");
     assert_eq!((&sent["Scope"], &sent["scope"]), (&json!("local"), &Value::Null));
 }
 
 #[tokio::test]
-async fn a_worker_creates_no_network_for_all_nodes() {
-    let served = inactive().await;
-    served.daemon.set(Membership::Worker(DaemonStub::member()));
+async fn worker_cannot_create_swarm_network() {
+    let server = inactive().await;
+    server.daemon.set(Membership::Worker(DaemonStub::member()));
     let global = json!({"message": "cannot downgrade network scope for weave networks"});
-    served.engine.respond_with("POST /networks/create", 403, global);
+    server.engine.respond_with("POST /networks/create", 403, global);
     let text = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
     for body in [
         json!({"Name": "x", "Driver": "weave"}),
         json!({"Name": "x", "Driver": "macvlan", "Scope": "swarm"}),
     ] {
-        let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
-        assert_eq!((status, &answer["message"]), (403, &json!(text)));
+        let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
+        assert_eq!((status, &response["message"]), (403, &json!(text)));
     }
 }
 
 #[tokio::test]
-async fn the_scope_swarm_needs_a_swarm() {
-    let served = inactive().await;
+async fn swarm_scope_requires_swarm() {
+    let server = inactive().await;
     let body = json!({"Name": "x", "Driver": "macvlan", "Scope": "swarm"});
-    let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
+    let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
     let text = "cannot create a swarm scoped network when swarm is not active";
-    assert_eq!((status, &answer["message"]), (403, &json!(text)));
+    assert_eq!((status, &response["message"]), (403, &json!(text)));
 }
 
 #[tokio::test]
-async fn pruning_spares_volumes_with_a_name() {
-    let served = manager().await;
+async fn prune_keeps_named_volumes() {
+    let server = manager().await;
     let anonymous = "0a".repeat(32);
     let volume = |name: &str| json!({"Name": name, "Driver": "local", "Labels": null});
     let unused = json!({"Volumes": [volume("data"), volume(&anonymous)], "Warnings": null});
-    served.engine.respond_with("GET /volumes", 200, unused);
+    server.engine.respond_with("GET /volumes", 200, unused);
     let path = format!("DELETE /volumes/{anonymous}");
-    served.engine.respond_with(&path, 204, Value::Null);
+    server.engine.respond_with(&path, 204, Value::Null);
     let pruned = json!({"VolumesDeleted": ["data"], "SpaceReclaimed": 7});
-    served
+    server
         .engine
         .respond_with("POST /volumes/prune", 200, pruned.clone());
-    let (status, answer) = served.call("POST", "/v1.44/volumes/prune", None).await;
-    assert_eq!((status, &answer["VolumesDeleted"]), (200, &json!([anonymous])));
-    let asked = served.engine.requests();
+    let (status, response) = server.call("POST", "/v1.44/volumes/prune", None).await;
+    assert_eq!((status, &response["VolumesDeleted"]), (200, &json!([anonymous])));
+    let requests = server.engine.requests();
     let touched = |line: &String| line.starts_with("DELETE /volumes/data") || line.contains("prune");
-    assert!(!asked.iter().any(touched), "{asked:?}");
-    // Newer clients must ask for named volumes explicitly. Older clients know no difference, and prune both
+    assert!(!requests.iter().any(touched), "{requests:?}");
+    // Newer clients must request named volumes explicitly. Older clients know no difference, and prune both
     // kinds.
     let all = format!(
         "/v1.44/volumes/prune?filters={}",
         filters(&json!({"all": ["true"]}))
     );
     for path in [all.as_str(), "/v1.41/volumes/prune"] {
-        assert_eq!(served.call("POST", path, None).await, (200, pruned.clone()));
+        assert_eq!(server.call("POST", path, None).await, (200, pruned.clone()));
     }
-    let asked = served.engine.requests();
+    let requests = server.engine.requests();
     assert!(
-        asked.iter().all(|line| !line.contains("all")),
-        "the Engine knows no such filter: {asked:?}"
+        requests.iter().all(|line| !line.contains("all")),
+        "the Engine knows no such filter: {requests:?}"
     );
     let cluster = json!({"Name": "v", "ClusterVolumeSpec": {}});
-    assert_eq!(served.call("POST", "/volumes/create", Some(cluster)).await.0, 501);
+    assert_eq!(server.call("POST", "/volumes/create", Some(cluster)).await.0, 501);
 }
 
 #[tokio::test]
@@ -116,11 +116,11 @@ async fn networks_are_pruned_by_age() {
         .engine
         .respond_with("DELETE /networks/old", 204, Value::Null);
     let path = |until: &Value| format!("/networks/prune?filters={}", filters(&json!({"until": until})));
-    let (status, answer) = server.call("POST", &path(&json!(["24h"])), None).await;
-    let deleted = answer["NetworksDeleted"].as_array().unwrap();
+    let (status, response) = server.call("POST", &path(&json!(["24h"])), None).await;
+    let deleted = response["NetworksDeleted"].as_array().unwrap();
     assert!(
         status == 200 && deleted.contains(&json!("old")) && !deleted.contains(&json!("young")),
-        "{answer}"
+        "{response}"
     );
     for wrong in [json!(["yesterday"]), json!(["1h", "2h"])] {
         assert_eq!(server.call("POST", &path(&wrong), None).await.0, 400);
@@ -128,7 +128,7 @@ async fn networks_are_pruned_by_age() {
 }
 
 #[tokio::test]
-async fn tasks_are_told_from_other_containers() {
+async fn is_task_filter_selects_task_containers() {
     let server = manager().await;
     let task = json!({"Id": "t", "Labels": {"com.docker.swarm.task.id": "x"}});
     let plain = |id: &str| json!({"Id": id, "Labels": {}});
@@ -141,28 +141,28 @@ async fn tasks_are_told_from_other_containers() {
         filters(&json!({"is-task": ["false"]}))
     );
     assert_eq!(server.get(&path).await, json!([plain("a")]));
-    let asked = server.engine.requests();
-    assert!(asked.last().unwrap().contains("all=1"), "{asked:?}");
+    let requests = server.engine.requests();
+    assert!(requests.last().unwrap().contains("all=1"), "{requests:?}");
     let path = format!(
         "/containers/json?filters={}",
         filters(&json!({"is-task": {"true": true}, "name": ["web"]}))
     );
     server.get(&path).await;
     let wanted = filters(&json!({"label": ["com.docker.swarm.task.id"], "name": ["web"]}));
-    let asked = server.engine.requests();
-    assert!(asked.last().unwrap().contains(&wanted), "{asked:?}");
+    let requests = server.engine.requests();
+    assert!(requests.last().unwrap().contains(&wanted), "{requests:?}");
 }
 
 /// Compose names all of a container's networks at once.
 #[tokio::test]
-async fn a_container_on_several_local_networks_is_made_by_an_old_engine() {
-    let served = manager().await;
-    served.engine.respond_with("GET /networks/front", 200, json!({}));
-    served.engine.respond_with("GET /networks/back", 200, json!({}));
-    served
+async fn creates_multi_network_container_on_old_engine() {
+    let server = manager().await;
+    server.engine.respond_with("GET /networks/front", 200, json!({}));
+    server.engine.respond_with("GET /networks/back", 200, json!({}));
+    server
         .engine
         .respond_with("POST /containers/create", 201, json!({"Id": "c1"}));
-    served.engine.respond_with("/connect", 200, Value::Null);
+    server.engine.respond_with("/connect", 200, Value::Null);
     let body = json!({
         "Image": "busybox",
         "HostConfig": {"NetworkMode": "front"},
@@ -170,13 +170,13 @@ async fn a_container_on_several_local_networks_is_made_by_an_old_engine() {
             "back": {"Aliases": ["db"]}, "front": {"MacAddress": "02:00:00:00:00:01"},
         }},
     });
-    let (status, answer) = served.call("POST", "/v1.44/containers/create", Some(body)).await;
-    assert_eq!((status, &answer["Id"]), (201, &json!("c1")));
-    let sent = served.engine.body_of("/containers/create");
+    let (status, response) = server.call("POST", "/v1.44/containers/create", Some(body)).await;
+    assert_eq!((status, &response["Id"]), (201, &json!("c1")));
+    let sent = server.engine.body_of("/containers/create");
     assert_eq!(sent["MacAddress"], "02:00:00:00:00:01");
     let endpoints = sent["NetworkingConfig"]["EndpointsConfig"].as_object().unwrap();
     assert_eq!(endpoints.keys().collect::<Vec<_>>(), ["front"]);
-    let connected = served.engine.body_of("/networks/back/connect");
+    let connected = server.engine.body_of("/networks/back/connect");
     assert_eq!(
         connected,
         json!({"Container": "c1", "EndpointConfig": {"Aliases": ["db"]}})
@@ -184,7 +184,7 @@ async fn a_container_on_several_local_networks_is_made_by_an_old_engine() {
 }
 
 #[tokio::test]
-async fn services_are_on_the_host_network_by_its_id() {
+async fn services_reference_host_network_by_id() {
     let server = manager().await;
     let id = "f".repeat(64);
     server
@@ -202,19 +202,19 @@ async fn services_are_on_the_host_network_by_its_id() {
 }
 
 #[tokio::test]
-async fn what_was_asked_for_is_found_again() {
-    let served = manager().await;
-    let swarm = served.get("/swarm").await;
+async fn requested_settings_appear_in_inspect() {
+    let server = manager().await;
+    let swarm = server.get("/swarm").await;
     let mut spec = swarm["Spec"].clone();
     (spec["Raft"]["ElectionTick"], spec["Raft"]["HeartbeatTick"]) = (json!(5), json!(2));
     let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
-    assert_eq!(served.call("POST", &path, Some(spec.clone())).await.0, 200);
-    assert_eq!(served.get("/swarm").await["Spec"], spec);
+    assert_eq!(server.call("POST", &path, Some(spec.clone())).await.0, 200);
+    assert_eq!(server.get("/swarm").await["Spec"], spec);
 
     let body =
         json!({"Name": "app", "Driver": "overlay", "IPAM": {"Driver": "default", "Options": {"foo": "bar"}}});
-    assert_eq!(served.call("POST", "/networks/create", Some(body)).await.0, 201);
-    let network = served.get("/networks/app").await;
+    assert_eq!(server.call("POST", "/networks/create", Some(body)).await.0, 201);
+    let network = server.get("/networks/app").await;
     assert_eq!(network["IPAM"]["Options"], json!({"foo": "bar"}));
 
     let resources =
@@ -224,17 +224,17 @@ async fn what_was_asked_for_is_found_again() {
     let body = json!({"Name": "web", "TaskTemplate": {
         "ContainerSpec": {"Image": "busybox"}, "Resources": resources, "Placement": {"Preferences": spread},
     }});
-    let (status, answer) = served.call("POST", "/services/create", Some(body)).await;
-    assert_eq!(status, 201, "{answer}");
-    let warnings = answer["Warnings"].as_array().unwrap();
-    assert_eq!(warnings.len(), 1, "{answer}");
+    let (status, response) = server.call("POST", "/services/create", Some(body)).await;
+    assert_eq!(status, 201, "{response}");
+    let warnings = response["Warnings"].as_array().unwrap();
+    assert_eq!(warnings.len(), 1, "{response}");
     assert!(
         warnings[0]
             .as_str()
             .unwrap()
             .contains("spread=zone has no effect")
     );
-    let task = &served.get("/services/web").await["Spec"]["TaskTemplate"];
+    let task = &server.get("/services/web").await["Spec"]["TaskTemplate"];
     assert_eq!(
         (&task["Resources"], &task["Placement"]["Preferences"]),
         (&resources, &spread)

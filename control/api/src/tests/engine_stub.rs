@@ -24,9 +24,9 @@ use crate::response::{Body, empty_body, full_body};
 #[derive(Clone, Default)]
 pub struct EngineStub {
     /// The requests as `METHOD target body`, and the bytes received on upgraded connections.
-    pub asked: Arc<Mutex<Vec<String>>>,
+    pub request_log: Arc<Mutex<Vec<String>>>,
     /// `(METHOD path-suffix, status, body)`. These take precedence over the built-in responses.
-    pub answers: Arc<Mutex<Vec<(String, u16, Value)>>>,
+    pub responses: Arc<Mutex<Vec<(String, u16, Value)>>>,
     /// The log lines of every container, each with its Unix time in seconds. The stream ends after the last
     /// line.
     pub log: Arc<Mutex<Vec<(i64, &'static str)>>>,
@@ -55,17 +55,17 @@ impl EngineStub {
     }
 
     pub fn respond_with(&self, what: &str, status: u16, response: Value) {
-        self.answers.lock().push((what.to_string(), status, response));
+        self.responses.lock().push((what.to_string(), status, response));
     }
 
     pub fn requests(&self) -> Vec<String> {
-        self.asked.lock().clone()
+        self.request_log.lock().clone()
     }
 
     /// Returns the last body that was sent to a path with this suffix.
     pub fn body_of(&self, what: &str) -> Value {
-        let asked = self.requests();
-        let line = asked.iter().rev().find(|line| line.contains(what)).unwrap();
+        let request_log = self.requests();
+        let line = request_log.iter().rev().find(|line| line.contains(what)).unwrap();
         let body = line.splitn(3, ' ').nth(2).unwrap();
         serde_json::from_str(body).unwrap()
     }
@@ -73,14 +73,14 @@ impl EngineStub {
     /// Returns a stream that sends one message and never ends. Records when its reader disconnects.
     fn hang(&self) -> Response<Body> {
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
-        let asked = Arc::clone(&self.asked);
+        let request_log = Arc::clone(&self.request_log);
         tokio::spawn(async move {
             sender
                 .send(Ok(Frame::data(Bytes::from_static(b"first"))))
                 .await
                 .unwrap();
             sender.closed().await;
-            asked.lock().push("the reader left".to_string());
+            request_log.lock().push("the reader left".to_string());
         });
         Response::new(StreamBody::new(ReceiverStream::new(receiver)).boxed_unsync())
     }
@@ -108,24 +108,24 @@ impl EngineStub {
         let method = request.method().clone();
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let text = String::from_utf8_lossy(&body).into_owned();
-        self.asked.lock().push(format!("{method} {target} {text}"));
+        self.request_log.lock().push(format!("{method} {target} {text}"));
         let path = target.split('?').next().unwrap().to_string();
         let bare = match path.strip_prefix("/v1.41/") {
             Some(rest) => format!("/{rest}"),
             None => path.clone(),
         };
         let key = format!("{method} {bare}");
-        let given = self
-            .answers
+        let scripted = self
+            .responses
             .lock()
             .iter()
             .find(|(what, ..)| key.ends_with(what.as_str()))
             .cloned();
-        if let Some((_, status, answer)) = given {
-            return reply(status, &answer);
+        if let Some((_, status, response)) = scripted {
+            return reply(status, &response);
         }
         if let Some(upgrade) = upgrade {
-            tokio::spawn(echo(upgrade, Arc::clone(&self.asked)));
+            tokio::spawn(echo(upgrade, Arc::clone(&self.request_log)));
             return Response::builder()
                 .status(StatusCode::SWITCHING_PROTOCOLS)
                 .header("Connection", "Upgrade")
@@ -192,11 +192,11 @@ fn reply(status: u16, value: &Value) -> Response<Body> {
 }
 
 /// Reads until EOF, then responds in upper case. This works only if a half-close is forwarded.
-async fn echo(upgrade: hyper::upgrade::OnUpgrade, asked: Arc<Mutex<Vec<String>>>) {
+async fn echo(upgrade: hyper::upgrade::OnUpgrade, request_log: Arc<Mutex<Vec<String>>>) {
     let mut stream = TokioIo::new(upgrade.await.unwrap());
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
-    asked.lock().push(format!("hijacked {text}"));
+    request_log.lock().push(format!("hijacked {text}"));
     stream.write_all(text.to_uppercase().as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
 }

@@ -32,12 +32,12 @@ fn with(pointer: &str, value: Value) -> Value {
 }
 
 #[tokio::test]
-async fn filters_choose() {
-    let served = manager().await;
-    served.network("app").await;
-    served.network("apple").await;
-    served.service(service("web")).await;
-    served.service(service("webmail")).await;
+async fn filters_select_objects() {
+    let server = manager().await;
+    server.network("app").await;
+    server.network("apple").await;
+    server.service(service("web")).await;
+    server.service(service("webmail")).await;
     let counts = [
         ("services", json!({}), 2),
         ("services", json!({"name": ["web"]}), 2),
@@ -72,7 +72,7 @@ async fn filters_choose() {
     ];
     for (kind, filters, count) in counts {
         let path = format!("/v1.41/{kind}?filters={}", encode(&filters.to_string()));
-        let found = served.get(&path).await;
+        let found = server.get(&path).await;
         // The Engine of these tests does not filter: its one network is always there.
         assert_eq!(
             found.as_array().unwrap().len(),
@@ -80,7 +80,7 @@ async fn filters_choose() {
             "{kind} {filters}: {found}"
         );
     }
-    let status = served
+    let status = server
         .get("/services?status=true&filters=%7B%22name%22%3A%5B%22webmail%22%5D%7D")
         .await;
     assert_eq!(
@@ -90,10 +90,10 @@ async fn filters_choose() {
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_in_swarms_words() {
-    let served = manager().await;
-    served.network("app").await;
-    served.service(service("web")).await;
+async fn bad_requests_return_swarm_errors() {
+    let server = manager().await;
+    server.network("app").await;
+    server.service(service("web")).await;
     let invalid = "rpc error: code = InvalidArgument desc = ";
     let mut job = with("/Mode", json!({"GlobalJob": {}}));
     job["UpdateConfig"] = json!({});
@@ -151,21 +151,21 @@ async fn bad_requests_are_refused_in_swarms_words() {
         ("POST", "/services/create", with("/Mode/Global", json!({})), 400, "must specify only one service mode".to_string()),
         ("GET", "/swarm/none", Value::Null, 404, "page not found".to_string()),
     ];
-    let before = served.swarm.state().services.len();
+    let before = server.swarm.state().services.len();
     for (method, path, body, status, message) in cases {
         let body = (!body.is_null()).then_some(body);
-        let (got, answer) = served.call(method, path, body.clone()).await;
+        let (got, response) = server.call(method, path, body.clone()).await;
         assert_eq!(
-            (got, answer["message"].as_str().unwrap_or("")),
+            (got, response["message"].as_str().unwrap_or("")),
             (status, message.as_str()),
             "{method} {path} {body:?}"
         );
     }
-    assert_eq!(served.swarm.state().services.len(), before);
+    assert_eq!(server.swarm.state().services.len(), before);
 }
 
 #[tokio::test]
-async fn who_is_no_manager_says_so() {
+async fn non_manager_returns_not_a_manager_error() {
     let server = inactive().await;
     for path in [
         "/nodes",
@@ -175,19 +175,19 @@ async fn who_is_no_manager_says_so() {
         "/secrets",
         "/services/x",
     ] {
-        let (status, answer) = server.call("GET", path, None).await;
+        let (status, response) = server.call("GET", path, None).await;
         assert_eq!(status, 503, "{path}");
-        let message = answer["message"].as_str().unwrap();
+        let message = response["message"].as_str().unwrap();
         assert!(
             message.starts_with("This node is not a swarm manager. Use \"docker swarm init\""),
             "{message}"
         );
     }
     server.daemon.set(Membership::Worker(DaemonStub::member()));
-    let (status, answer) = server.call("GET", "/nodes", None).await;
+    let (status, response) = server.call("GET", "/nodes", None).await;
     assert_eq!(status, 503);
     assert!(
-        answer["message"]
+        response["message"]
             .as_str()
             .unwrap()
             .contains("Worker nodes can't be used to view")
@@ -198,7 +198,7 @@ async fn who_is_no_manager_says_so() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_change_runs_to_its_end_when_its_client_goes_away() {
+async fn change_completes_after_client_disconnects() {
     let server = manager().await;
     let mut client = UnixStream::connect(server.dir.path().join("skep.sock"))
         .await
@@ -212,8 +212,8 @@ async fn a_change_runs_to_its_end_when_its_client_goes_away() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let has_begun = || server.daemon.calls.lock().contains(&"leave true".to_string());
-    until("the leave begins", &has_begun).await;
+    let has_started = || server.daemon.calls.lock().contains(&"leave true".to_string());
+    until("the leave begins", &has_started).await;
     drop(client);
     let has_left = || matches!(server.daemon.membership(), Membership::Inactive);
     until("the leave ends", &has_left).await;
@@ -221,29 +221,29 @@ async fn a_change_runs_to_its_end_when_its_client_goes_away() {
 
 #[tokio::test]
 async fn join_leave_and_init() {
-    let served = inactive().await;
-    let (status, answer) = served.call("POST", "/swarm/leave", None).await;
+    let server = inactive().await;
+    let (status, response) = server.call("POST", "/swarm/leave", None).await;
     assert_eq!(
-        (status, &answer["message"]),
+        (status, &response["message"]),
         (503, &json!("This node is not part of a swarm"))
     );
     let join =
         json!({"RemoteAddrs": ["192.0.2.1:2377"], "JoinToken": "SWMTKN-1-a-b", "ListenAddr": "0.0.0.0:2377"});
     let mut without_token = join.clone();
     without_token["JoinToken"] = json!("");
-    let (status, answer) = served.call("POST", "/swarm/join", Some(without_token)).await;
+    let (status, response) = server.call("POST", "/swarm/join", Some(without_token)).await;
     assert_eq!(
-        (status, &answer["message"]),
+        (status, &response["message"]),
         (400, &json!("join token is necessary"))
     );
-    assert_eq!(served.call("POST", "/swarm/join", Some(join)).await.0, 200);
-    assert_eq!(served.call("POST", "/swarm/leave", None).await.0, 200);
+    assert_eq!(server.call("POST", "/swarm/join", Some(join)).await.0, 200);
+    assert_eq!(server.call("POST", "/swarm/leave", None).await.0, 200);
     let init = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "192.0.2.1", "Availability": "active", "Spec": {}});
-    let (status, answer) = served.call("POST", "/swarm/init", Some(init)).await;
-    assert_eq!((status, answer), (200, json!("node1aaaaaaaaaaaaaaaaaaaa")));
-    assert_eq!(served.call("POST", "/swarm/leave?force=1", None).await.0, 200);
+    let (status, response) = server.call("POST", "/swarm/init", Some(init)).await;
+    assert_eq!((status, response), (200, json!("node1aaaaaaaaaaaaaaaaaaaa")));
+    assert_eq!(server.call("POST", "/swarm/leave?force=1", None).await.0, 200);
     assert_eq!(
-        *served.daemon.calls.lock(),
+        *server.daemon.calls.lock(),
         [
             "join 192.0.2.1:2377 SWMTKN-1-a-b",
             "leave false",
@@ -254,32 +254,35 @@ async fn join_leave_and_init() {
 }
 
 #[tokio::test]
-async fn a_locked_manager_asks_for_its_key() {
+async fn locked_manager_requires_unlock_key() {
     let server = inactive().await;
     server.daemon.set(Membership::Locked {
         node_id: "node1aaaaaaaaaaaaaaaaaaaa".to_string(),
     });
     let locked = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
     for path in ["/swarm", "/nodes", "/services", "/swarm/unlockkey"] {
-        let (status, answer) = server.call("GET", path, None).await;
-        assert_eq!((status, &answer["message"]), (503, &json!(locked)), "{path}");
+        let (status, response) = server.call("GET", path, None).await;
+        assert_eq!((status, &response["message"]), (503, &json!(locked)), "{path}");
     }
     let info = server.get("/info").await;
     assert_eq!(info["Swarm"]["LocalNodeState"], "locked");
-    let (status, answer) = server.call("POST", "/swarm/leave", None).await;
+    let (status, response) = server.call("POST", "/swarm/leave", None).await;
     let text =
         "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
-    assert_eq!((status, &answer["message"]), (503, &json!(text)));
+    assert_eq!((status, &response["message"]), (503, &json!(text)));
     let wrong = json!({"UnlockKey": "nonsense"});
-    let (status, answer) = server.call("POST", "/swarm/unlock", Some(wrong)).await;
-    assert_eq!((status, &answer["message"]), (400, &json!("invalid key string")));
+    let (status, response) = server.call("POST", "/swarm/unlock", Some(wrong)).await;
+    assert_eq!(
+        (status, &response["message"]),
+        (400, &json!("invalid key string"))
+    );
     let key = json!({"UnlockKey": format!("SWMKEY-1-{}", "A".repeat(43))});
     assert_eq!(server.call("POST", "/swarm/unlock", Some(key)).await.0, 200);
     assert_eq!(server.get("/swarm/unlockkey").await["UnlockKey"], "");
 }
 
 #[tokio::test]
-async fn managers_are_locked_by_a_key_that_rotates() {
+async fn autolock_key_rotates() {
     let server = manager().await;
     let update = async |lock: bool, query: &str| {
         let swarm = server.get("/swarm").await;
@@ -299,7 +302,7 @@ async fn managers_are_locked_by_a_key_that_rotates() {
 }
 
 #[tokio::test]
-async fn without_a_leader_reads_and_writes_fail_in_swarms_words() {
+async fn leaderless_requests_return_swarm_errors() {
     let server = manager().await;
     server.swarm.lose_quorum();
     let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
@@ -311,44 +314,44 @@ async fn without_a_leader_reads_and_writes_fail_in_swarms_words() {
         "/tasks",
         "/swarm/unlockkey",
     ] {
-        let (status, answer) = server.call("GET", path, None).await;
-        assert_eq!((status, &answer["message"]), (500, &json!(text)), "{path}");
+        let (status, response) = server.call("GET", path, None).await;
+        assert_eq!((status, &response["message"]), (500, &json!(text)), "{path}");
     }
     assert_eq!(server.get("/info").await["Swarm"]["LocalNodeState"], "active");
 }
 
 #[tokio::test]
-async fn updates_swap_and_keep() {
-    let served = manager().await;
-    served.service(service("web")).await;
-    let inspected = served.get("/services/web").await;
+async fn service_update_keeps_previous_spec() {
+    let server = manager().await;
+    server.service(service("web")).await;
+    let inspected = server.get("/services/web").await;
     let version = |service: &Value| service["Version"]["Index"].as_u64().unwrap();
     let mut spec = inspected["Spec"].clone();
     spec["Mode"]["Replicated"]["Replicas"] = json!(3);
     let path = format!("/services/web/update?version={}", version(&inspected));
     assert_eq!(
-        served.call("POST", &path, Some(spec)).await,
+        server.call("POST", &path, Some(spec)).await,
         (200, json!({"Warnings": null}))
     );
-    let scaled = served.get("/services/web").await;
+    let scaled = server.get("/services/web").await;
     assert_eq!(scaled["PreviousSpec"], inspected["Spec"]);
-    assert_eq!(served.get("/tasks").await.as_array().unwrap().len(), 3);
+    assert_eq!(server.get("/tasks").await.as_array().unwrap().len(), 3);
     let path = format!(
         "/services/web/update?rollback=previous&version={}",
         version(&scaled)
     );
     assert_eq!(
-        served.call("POST", &path, Some(scaled["Spec"].clone())).await.0,
+        server.call("POST", &path, Some(scaled["Spec"].clone())).await.0,
         200
     );
-    assert_eq!(served.get("/services/web").await["Spec"], inspected["Spec"]);
-    let swarm = served.get("/swarm").await;
+    assert_eq!(server.get("/services/web").await["Spec"], inspected["Spec"]);
+    let swarm = server.get("/swarm").await;
     let path = format!("/swarm/update?rotateWorkerToken=true&version={}", version(&swarm));
     assert_eq!(
-        served.call("POST", &path, Some(swarm["Spec"].clone())).await.0,
+        server.call("POST", &path, Some(swarm["Spec"].clone())).await.0,
         200
     );
-    let rotated = served.get("/swarm").await;
+    let rotated = server.get("/swarm").await;
     assert_ne!(rotated["JoinTokens"]["Worker"], swarm["JoinTokens"]["Worker"]);
     assert!(
         rotated["JoinTokens"]["Worker"]
@@ -357,50 +360,50 @@ async fn updates_swap_and_keep() {
             .starts_with("SWMTKN-1-digest-")
     );
     assert_eq!(rotated["JoinTokens"]["Manager"], swarm["JoinTokens"]["Manager"]);
-    let node = served.get("/nodes/one").await;
+    let node = server.get("/nodes/one").await;
     let mut spec = node["Spec"].clone();
     spec["Role"] = json!("worker");
     let path = format!("/nodes/one/update?version={}", version(&node));
-    let (status, answer) = served.call("POST", &path, Some(spec.clone())).await;
+    let (status, response) = server.call("POST", &path, Some(spec.clone())).await;
     let text =
         "rpc error: code = FailedPrecondition desc = attempting to demote the last manager of the swarm";
-    assert_eq!((status, &answer["message"]), (400, &json!(text)));
+    assert_eq!((status, &response["message"]), (400, &json!(text)));
     spec["Role"] = json!("manager");
     spec["Availability"] = json!("drain");
-    assert_eq!(served.call("POST", &path, Some(spec)).await.0, 200);
-    assert_eq!(served.get("/nodes/one").await["Spec"]["Availability"], "drain");
+    assert_eq!(server.call("POST", &path, Some(spec)).await.0, 200);
+    assert_eq!(server.get("/nodes/one").await["Spec"]["Availability"], "drain");
 }
 
 #[tokio::test]
-async fn a_demotion_asks_first_whether_the_quorum_remains() {
-    let served = manager().await;
-    served.swarm.need_all_managers();
-    let node = served.get("/nodes/one").await;
+async fn demotion_checks_quorum_first() {
+    let server = manager().await;
+    server.swarm.need_all_managers();
+    let node = server.get("/nodes/one").await;
     let path = format!("/nodes/one/update?version={}", node["Version"]["Index"]);
     let mut spec = node["Spec"].clone();
     spec["Role"] = json!("worker");
-    let (status, answer) = served.call("POST", &path, Some(spec)).await;
-    let text = answer["message"].as_str().unwrap_or_default();
-    assert!(status == 400 && text.ends_with("loss of quorum"), "{answer}");
+    let (status, response) = server.call("POST", &path, Some(spec)).await;
+    let text = response["message"].as_str().unwrap_or_default();
+    assert!(status == 400 && text.ends_with("loss of quorum"), "{response}");
     // A change that keeps the role does not concern the quorum.
     assert_eq!(
-        served.call("POST", &path, Some(node["Spec"].clone())).await.0,
+        server.call("POST", &path, Some(node["Spec"].clone())).await.0,
         200
     );
 }
 
 #[tokio::test]
-async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
+async fn reads_fail_without_quorum() {
     let server = manager().await;
     server.service(service("web")).await;
     server.swarm.lose_quorum();
     for path in ["/services", "/services/web", "/tasks", "/nodes", "/swarm"] {
-        let (status, answer) = server.call("GET", path, None).await;
+        let (status, response) = server.call("GET", path, None).await;
         assert_eq!(status, 500, "{path}");
-        let text = answer["message"].as_str().unwrap_or_default();
+        let text = response["message"].as_str().unwrap_or_default();
         assert!(
             text.starts_with("rpc error: code = Unknown desc = The swarm does not have a leader."),
-            "{path}: {answer}"
+            "{path}: {response}"
         );
     }
     assert_eq!(server.call("GET", "/info", None).await.0, 200);
@@ -408,7 +411,7 @@ async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
 
 /// The error is sent before the body is read. The client reads the error after it has sent everything.
 #[tokio::test]
-async fn an_early_refusal_is_heard() {
+async fn client_receives_early_error() {
     let server = manager().await;
     let socket = server.dir.path().join("skep.sock");
     let mut stream = UnixStream::connect(socket).await.unwrap();

@@ -1,4 +1,4 @@
-//! Tests the API requests for floating IPs, and the labels with which a service asks for such an address.
+//! Tests the API requests for floating IPs, and the labels with which a service requests one.
 
 use serde_json::{Value, json};
 use skep_model::{Change, Dsr, NodeDescription, ReportNode};
@@ -35,20 +35,20 @@ fn report_dsr(server: &TestServer, dsr: Dsr, text: &str) {
 }
 
 #[tokio::test]
-async fn an_address_comes_and_goes() {
-    let served = manager().await;
-    assert_eq!(served.get(ADDRESSES).await, json!([]));
-    let asked =
+async fn creates_and_removes_floating_ip() {
+    let server = manager().await;
+    assert_eq!(server.get(ADDRESSES).await, json!([]));
+    let request =
         json!({"address": "192.0.2.100/24", "interface": "eth1", "constraints": ["node.role==manager"]});
-    let (status, made) = served.call("POST", ADDRESSES, Some(asked)).await;
-    assert_eq!((status, &made["address"]), (201, &json!("192.0.2.100/24")));
-    let listed = served.get(&format!("/v1.41{ADDRESSES}")).await;
-    let facts = json!({
-        "id": made["id"], "address": "192.0.2.100/24", "interface": "eth1", "constraints": ["node.role==manager"],
+    let (status, created) = server.call("POST", ADDRESSES, Some(request)).await;
+    assert_eq!((status, &created["address"]), (201, &json!("192.0.2.100/24")));
+    let listed = server.get(&format!("/v1.41{ADDRESSES}")).await;
+    let expected_fields = json!({
+        "id": created["id"], "address": "192.0.2.100/24", "interface": "eth1", "constraints": ["node.role==manager"],
         "index": 1, "epoch": 1, "owners": ["one"], "observers": ["one"], "moved_to": "", "services": [],
         "created_at": listed[0]["created_at"], "updated_at": listed[0]["updated_at"],
     });
-    assert_eq!(listed, json!([facts]));
+    assert_eq!(listed, json!([expected_fields]));
     assert!(
         listed[0]["created_at"]
             .as_str()
@@ -56,28 +56,28 @@ async fn an_address_comes_and_goes() {
             .starts_with("2026-11-24T08:00:00")
     );
     // The floating IP can be looked up by its address, with or without the prefix length, or by id.
-    for reference in ["192.0.2.100", "192.0.2.100%2F24", made["id"].as_str().unwrap()] {
+    for reference in ["192.0.2.100", "192.0.2.100%2F24", created["id"].as_str().unwrap()] {
         let path = format!("{ADDRESSES}/{reference}/move");
-        let (status, moved) = served.call("POST", &path, Some(json!({"node": "one"}))).await;
+        let (status, moved) = server.call("POST", &path, Some(json!({"node": "one"}))).await;
         assert_eq!(
             (status, moved),
             (200, json!({"address": "192.0.2.100", "node": "one"}))
         );
     }
-    assert_eq!(served.get(ADDRESSES).await[0]["moved_to"], "one");
+    assert_eq!(server.get(ADDRESSES).await[0]["moved_to"], "one");
     let path = format!("{ADDRESSES}/192.0.2.100");
-    assert_eq!(served.call("DELETE", &path, None).await.0, 200);
-    assert_eq!(served.get(ADDRESSES).await, json!([]));
+    assert_eq!(server.call("DELETE", &path, None).await.0, 200);
+    assert_eq!(server.get(ADDRESSES).await, json!([]));
     // None of these requests reached the Engine.
-    let (status, answer) = served.call("DELETE", &path, None).await;
+    let (status, response) = server.call("DELETE", &path, None).await;
     assert_eq!(
-        (status, message(&answer)),
+        (status, message(&response)),
         (404, "floating IP 192.0.2.100 not found")
     );
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused() {
+async fn invalid_floating_ips_are_refused() {
     let server = manager().await;
     assert_eq!(add(&server, "192.0.2.100/24").await.0, 201);
     let invalid = "rpc error: code = InvalidArgument desc = ";
@@ -94,28 +94,28 @@ async fn what_cannot_be_is_refused() {
         (json!({"address": "192.0.2.101/24", "nodes": []}), 400, "invalid JSON: unknown field `nodes`, expected one of `address`, `interface`, `constraints` at line 1 column 35".to_string()),
     ];
     for (body, status, text) in cases {
-        let (got, answer) = server.call("POST", ADDRESSES, Some(body.clone())).await;
-        assert_eq!((got, message(&answer)), (status, text.as_str()), "{body}");
+        let (got, response) = server.call("POST", ADDRESSES, Some(body.clone())).await;
+        assert_eq!((got, message(&response)), (status, text.as_str()), "{body}");
     }
-    let (status, answer) = server
+    let (status, response) = server
         .call(
             "POST",
             &format!("{ADDRESSES}/192.0.2.100/move"),
             Some(json!({"node": "two"})),
         )
         .await;
-    assert_eq!((status, message(&answer)), (404, "node two not found"));
+    assert_eq!((status, message(&response)), (404, "node two not found"));
     assert_eq!(server.call("PUT", ADDRESSES, None).await.0, 404);
     assert_eq!(server.get(ADDRESSES).await.as_array().unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn who_cannot_write_says_why() {
+async fn write_errors_explain_node_state() {
     let server = inactive().await;
     let body = || Some(json!({"address": "192.0.2.100/24"}));
-    let (status, answer) = server.call("POST", ADDRESSES, body()).await;
+    let (status, response) = server.call("POST", ADDRESSES, body()).await;
     assert_eq!(status, 503);
-    assert!(message(&answer).contains("\"docker swarm init\""), "{answer}");
+    assert!(message(&response).contains("\"docker swarm init\""), "{response}");
     server.daemon.set(Membership::Worker(DaemonStub::member()));
     let move_to = (
         format!("{ADDRESSES}/192.0.2.100/move"),
@@ -128,27 +128,27 @@ async fn who_cannot_write_says_why() {
         ("DELETE", format!("{ADDRESSES}/192.0.2.100"), None),
     ];
     for (method, path, body) in calls {
-        let (status, answer) = server.call(method, &path, body).await;
+        let (status, response) = server.call(method, &path, body).await;
         assert_eq!(status, 503, "{method} {path}");
         assert!(
-            message(&answer).starts_with("This node is not a swarm manager. Worker nodes can't be used"),
-            "{answer}"
+            message(&response).starts_with("This node is not a swarm manager. Worker nodes can't be used"),
+            "{response}"
         );
     }
     server.daemon.become_manager(&server.swarm);
     server.swarm.lose_quorum();
-    let (status, answer) = server.call("POST", ADDRESSES, body()).await;
+    let (status, response) = server.call("POST", ADDRESSES, body()).await;
     assert_eq!(status, 500);
     assert!(
-        message(&answer).starts_with("rpc error: code = Unknown desc = The swarm does not have a leader."),
-        "{answer}"
+        message(&response).starts_with("rpc error: code = Unknown desc = The swarm does not have a leader."),
+        "{response}"
     );
 }
 
 /// Uses the stock CLI, as users do.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
-async fn services_ask_for_addresses_by_label() {
+async fn services_request_floating_ips_by_label() {
     let server = manager().await;
     for address in ["192.0.2.100/24", "192.0.2.101/24"] {
         assert_eq!(add(&server, address).await.0, 201);
@@ -156,10 +156,10 @@ async fn services_ask_for_addresses_by_label() {
     let create = |name: &'static str, port: &'static str, labels: &'static [&'static str]| {
         let server = &server;
         async move {
-            let mut words = vec!["service", "create", "--detach", "--name", name, "-p", port];
-            labels.iter().for_each(|label| words.extend(["--label", label]));
-            words.extend(["busybox", "httpd"]);
-            docker(server, &words).await
+            let mut args = vec!["service", "create", "--detach", "--name", name, "-p", port];
+            labels.iter().for_each(|label| args.extend(["--label", label]));
+            args.extend(["busybox", "httpd"]);
+            docker(server, &args).await
         }
     };
     create("web", "443:80", &["skep.ingress.address=192.0.2.100"])
@@ -205,13 +205,13 @@ async fn services_ask_for_addresses_by_label() {
         (&listed[0]["services"], &listed[1]["services"]),
         (&json!(["web"]), &json!(["api"]))
     );
-    let (status, answer) = server
+    let (status, response) = server
         .call("DELETE", &format!("{ADDRESSES}/192.0.2.100"), None)
         .await;
     assert_eq!(status, 400);
     assert!(
-        message(&answer).contains("is in use by service web (label skep.ingress.address)"),
-        "{answer}"
+        message(&response).contains("is in use by service web (label skep.ingress.address)"),
+        "{response}"
     );
     let moved = [
         "service",
@@ -252,7 +252,7 @@ async fn services_ask_for_addresses_by_label() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn dsr_is_refused_where_the_network_drops_it() {
-    let served = manager().await;
+    let server = manager().await;
     let dsr = [
         "service",
         "create",
@@ -263,29 +263,32 @@ async fn dsr_is_refused_where_the_network_drops_it() {
         "80",
         "busybox",
     ];
-    docker(&served, &dsr).await.unwrap();
-    report_dsr(&served, Dsr::Works, "");
-    docker(&served, &dsr).await.unwrap();
-    report_dsr(&served, Dsr::Dropped, "0 of 5 datagrams of two arrived");
-    let error = docker(&served, &dsr).await.unwrap_err();
+    docker(&server, &dsr).await.unwrap();
+    report_dsr(&server, Dsr::Works, "");
+    docker(&server, &dsr).await.unwrap();
+    report_dsr(&server, Dsr::Dropped, "0 of 5 datagrams of two arrived");
+    let error = docker(&server, &dsr).await.unwrap_err();
     let reason = "the network drops packets with another node's source address (seen by node one: 0 of 5 datagrams of two arrived)";
     assert!(error.contains(reason), "{error}");
 }
 
 #[tokio::test]
 #[ignore = "needs the docker CLI"]
-async fn who_may_connect_is_asked_and_set() {
+async fn gets_and_sets_allow_list() {
     const ALLOW: &str = "/skep/ingress/allow";
     let server = manager().await;
-    let everybody = json!({"allow": ["all"], "services": []});
-    assert_eq!(server.get(ALLOW).await, everybody);
+    let allow_all = json!({"allow": ["all"], "services": []});
+    assert_eq!(server.get(ALLOW).await, allow_all);
     let set = |text: &str| server.call("POST", ALLOW, Some(json!({"allow": text})));
-    let (status, answer) = set("10.0.0.0/8, 192.168.1.7").await;
+    let (status, response) = set("10.0.0.0/8, 192.168.1.7").await;
     let expected = json!({"allow": ["10.0.0.0/8", "192.168.1.7/32"], "services": []});
-    assert_eq!((status, answer), (200, expected));
-    let (status, answer) = set("10.0.0.0/8,lan").await;
+    assert_eq!((status, response), (200, expected));
+    let (status, response) = set("10.0.0.0/8,lan").await;
     assert_eq!(status, 400);
-    assert!(message(&answer).starts_with("'lan' is no network"), "{answer}");
+    assert!(
+        message(&response).starts_with("'lan' is no network"),
+        "{response}"
+    );
     let create = [
         "service", "create", "--detach", "--name", "db", "-p", "1:1", "--label",
     ];

@@ -73,27 +73,27 @@ fn start() -> Run {
 }
 
 async fn run(first: &World, input: &[u8]) {
-    let served = manager().await;
-    served.swarm.fuzz(first.clone());
+    let server = manager().await;
+    server.swarm.fuzz(first.clone());
     for line in input.split(|byte| *byte == b'\n').take(MAX_REQUESTS) {
-        send(&served, line).await;
+        send(&server, line).await;
     }
-    let mut world = served.swarm.fuzz(first.clone()).unwrap();
+    let mut world = server.swarm.fuzz(first.clone()).unwrap();
     if world.state.index == first.state.index {
         return;
     }
     world.age();
-    served.swarm.fuzz(world);
-    served.daemon.become_manager(&served.swarm);
+    server.swarm.fuzz(world);
+    server.daemon.become_manager(&server.swarm);
     for list in LISTS {
-        let status = send(&served, format!("GET {list}").as_bytes()).await;
+        let status = send(&server, format!("GET {list}").as_bytes()).await;
         assert_eq!(status, Some(StatusCode::OK), "{list}");
     }
 }
 
 /// Returns `None` if the line is no HTTP request, or if the server has closed the connection early.
-async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
-    let before = served.swarm.state();
+async fn send(server: &TestServer, line: &[u8]) -> Option<StatusCode> {
+    let before = server.swarm.state();
     let mut parts = line.splitn(3, |byte| *byte == b' ');
     let method = parts.next()?;
     let target = std::str::from_utf8(parts.next()?).ok()?;
@@ -106,7 +106,7 @@ async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
     let request = request
         .header(CONTENT_TYPE, "application/json")
         .body(full_body(body));
-    let (head, body) = served.client.send(request.ok()?).await.ok()?.into_parts();
+    let (head, body) = server.client.send(request.ok()?).await.ok()?.into_parts();
     // A stream has no length, and may never end.
     let is_json = head
         .headers
@@ -114,10 +114,10 @@ async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
         .is_some_and(|kind| kind == "application/json");
     if is_json && head.headers.contains_key(CONTENT_LENGTH) && method != b"HEAD" {
         let body = body.collect().await.ok()?.to_bytes();
-        let answer: Value = serde_json::from_slice(&body).expect("the answer is JSON");
-        let says_why = answer["message"].as_str().is_some_and(|text| !text.is_empty());
+        let response: Value = serde_json::from_slice(&body).expect("the response is JSON");
+        let has_message = response["message"].as_str().is_some_and(|text| !text.is_empty());
         assert!(
-            head.status.as_u16() < 400 || says_why,
+            head.status.as_u16() < 400 || has_message,
             "{target}: an error without a text"
         );
     }
@@ -134,7 +134,7 @@ async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
     } else if is_swarm_path(&target) {
         let after = ClusterState {
             index: before.index,
-            ..ClusterState::clone(&served.swarm.state())
+            ..ClusterState::clone(&server.swarm.state())
         };
         assert!(
             after == *before,

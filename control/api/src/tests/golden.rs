@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{TestServer, manager};
 
 /// Random ids are replaced by what they name.
-async fn shown(server: &TestServer, path: &str) -> String {
+async fn render(server: &TestServer, path: &str) -> String {
     let value = server.get(path).await;
     let mut text = serde_json::to_string_pretty(&value).unwrap();
     let state = server.swarm.state();
@@ -48,32 +48,32 @@ async fn a_service_with_network_and_port() {
     let server = manager().await;
     server.network("app").await;
     server.service(web("app")).await;
-    insta::assert_snapshot!("service", shown(&server, "/services/web").await);
-    insta::assert_snapshot!("tasks", shown(&server, "/tasks").await);
-    insta::assert_snapshot!("networks", shown(&server, "/networks").await);
-    insta::assert_snapshot!("network", shown(&server, "/networks/app?verbose=true").await);
+    insta::assert_snapshot!("service", render(&server, "/services/web").await);
+    insta::assert_snapshot!("tasks", render(&server, "/tasks").await);
+    insta::assert_snapshot!("networks", render(&server, "/networks").await);
+    insta::assert_snapshot!("network", render(&server, "/networks/app?verbose=true").await);
 }
 
 #[tokio::test]
-async fn a_service_of_an_image_only() {
+async fn minimal_service() {
     let server = manager().await;
     server
         .service(json!({"Name": "bare", "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}}}))
         .await;
-    insta::assert_snapshot!("bare", shown(&server, "/services/bare").await);
+    insta::assert_snapshot!("bare", render(&server, "/services/bare").await);
     insta::assert_snapshot!(
         "bare_with_defaults",
-        shown(&server, "/services/bare?insertDefaults=true").await
+        render(&server, "/services/bare?insertDefaults=true").await
     );
 }
 
 #[tokio::test]
-async fn the_swarm_itself() {
+async fn swarm_nodes_info_and_version() {
     let server = manager().await;
-    insta::assert_snapshot!("nodes", shown(&server, "/nodes").await);
-    insta::assert_snapshot!("swarm", shown(&server, "/swarm").await);
-    insta::assert_snapshot!("info", shown(&server, "/info").await);
-    let version = shown(&server, "/v1.24/version").await;
+    insta::assert_snapshot!("nodes", render(&server, "/nodes").await);
+    insta::assert_snapshot!("swarm", render(&server, "/swarm").await);
+    insta::assert_snapshot!("info", render(&server, "/info").await);
+    let version = render(&server, "/v1.24/version").await;
     let own = concat!('"', env!("CARGO_PKG_VERSION"), '"');
     insta::assert_snapshot!("version", version.replace(own, "\"<version>\""));
 }

@@ -19,7 +19,7 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
     let is_reported = || {
         find(&server.swarm.state(), &Observations::default())
             .iter()
-            .any(|fault| fault.matches("label", "service web"))
+            .any(|issue| issue.matches("label", "service web"))
     };
     let clean = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web"}}});
     let mut typo = clean.clone();

@@ -15,25 +15,30 @@ async fn remote_request(server: &TestServer, method: &str, path: &str) -> (u16, 
     remote_request_for(server, "one", method, path).await
 }
 
-async fn remote_request_for(served: &TestServer, container: &str, method: &str, path: &str) -> (u16, Value) {
-    let order = TunnelRequest {
+async fn remote_request_for(server: &TestServer, container: &str, method: &str, path: &str) -> (u16, Value) {
+    let tunnel_request = TunnelRequest {
         container_id: container.to_string(),
         manager_id: "another".to_string(),
         uid: Some(1000),
         ..TunnelRequest::default()
     };
-    send_through(served, order, method, path).await
+    send_through(server, tunnel_request, method, path).await
 }
 
-async fn send_through(served: &TestServer, order: TunnelRequest, method: &str, path: &str) -> (u16, Value) {
+async fn send_through(
+    server: &TestServer,
+    tunnel_request: TunnelRequest,
+    method: &str,
+    path: &str,
+) -> (u16, Value) {
     let (near, far) = tokio::io::duplex(1 << 10);
     let line = Box::new(far);
     assert!(
-        served
-            .visits
+        server
+            .tunnels
             .send(InboundTunnel {
                 stream: line,
-                request: order
+                request: tunnel_request
             })
             .await
             .is_ok()
@@ -51,16 +56,16 @@ async fn send_through(served: &TestServer, order: TunnelRequest, method: &str, p
 }
 
 #[tokio::test]
-async fn a_connection_is_for_one_task() {
-    let served = manager().await;
+async fn tunnel_is_limited_to_one_task() {
+    let server = manager().await;
     let task = json!({"Name": "/web.1.x", "Config": {"Labels": {"com.docker.swarm.task.id": "x"}}});
-    served.engine.respond_with("GET /containers/one/json", 200, task);
-    served
+    server.engine.respond_with("GET /containers/one/json", 200, task);
+    server
         .engine
         .respond_with("GET /containers/one/top", 200, json!({"Processes": []}));
     for (id, container) in [("mine", "one"), ("other", "two")] {
         let command = json!({"ContainerID": container});
-        served
+        server
             .engine
             .respond_with(&format!("GET /exec/{id}/json"), 200, command);
     }
@@ -75,22 +80,22 @@ async fn a_connection_is_for_one_task() {
         ("GET", "/services", 403),
         ("POST", "/swarm/leave", 403),
     ] {
-        let (got, answer) = remote_request(&served, method, path).await;
-        assert_eq!(got, status, "{method} {path}: {answer}");
+        let (got, response) = remote_request(&server, method, path).await;
+        assert_eq!(got, status, "{method} {path}: {response}");
     }
 }
 
 #[tokio::test]
-async fn containers_of_users_are_out_of_reach() {
+async fn standalone_containers_are_forbidden() {
     let server = manager().await;
     let plain = json!({"Name": "/one", "Config": {"Labels": {}}});
     server.engine.respond_with("GET /containers/one/json", 200, plain);
-    let (status, answer) = remote_request(&server, "GET", "/containers/one/json").await;
-    assert_eq!(status, 403, "{answer}");
+    let (status, response) = remote_request(&server, "GET", "/containers/one/json").await;
+    assert_eq!(status, 403, "{response}");
 }
 
 #[tokio::test]
-async fn a_node_speaks_of_itself_and_of_nothing_else() {
+async fn node_tunnel_allows_only_node_requests() {
     let server = manager().await;
     server
         .engine
@@ -105,19 +110,19 @@ async fn a_node_speaks_of_itself_and_of_nothing_else() {
         ("", "/containers//json", 403),
         ("one", "/skep/measure", 403),
     ] {
-        let (got, answer) = remote_request_for(&server, container, "GET", path).await;
-        assert_eq!(got, status, "{container:?} {path}: {answer}");
+        let (got, response) = remote_request_for(&server, container, "GET", path).await;
+        assert_eq!(got, status, "{container:?} {path}: {response}");
     }
 }
 
 #[tokio::test]
 async fn a_relayed_worker_may_only_read_one_image() {
-    let served = manager().await;
+    let server = manager().await;
     for path in [
         "GET /images/skep.local/web:1/json",
         "GET /images/skep.local/web:1/get",
     ] {
-        served.engine.respond_with(path, 200, json!({}));
+        server.engine.respond_with(path, 200, json!({}));
     }
     for (method, path, status) in [
         ("GET", "/skep/images/skep.local%2Fweb:1", 200),
@@ -130,7 +135,7 @@ async fn a_relayed_worker_may_only_read_one_image() {
             ..TunnelRequest::default()
         };
         assert_eq!(
-            send_through(&served, request, method, path).await.0,
+            send_through(&server, request, method, path).await.0,
             status,
             "{method} {path}"
         );

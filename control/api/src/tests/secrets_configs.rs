@@ -20,17 +20,17 @@ fn with_reference(member: &str, reference: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_secret_is_kept_and_never_told() {
+async fn secret_data_is_never_returned() {
     let server = manager().await;
     let body = json!({"Name": "key", "Data": "aHVudGVyMg==", "Labels": {"a": "b"}});
-    let (status, made) = server.call("POST", "/secrets/create", Some(body.clone())).await;
-    assert_eq!(status, 201, "{made}");
+    let (status, created) = server.call("POST", "/secrets/create", Some(body.clone())).await;
+    assert_eq!(status, 201, "{created}");
     let secret = server.get("/secrets/key").await;
-    assert_eq!(secret["ID"], made["ID"]);
+    assert_eq!(secret["ID"], created["ID"]);
     assert_eq!(secret["Spec"], json!({"Name": "key", "Labels": {"a": "b"}}));
-    let (_, made) = server.call("POST", "/configs/create", Some(body.clone())).await;
+    let (_, created) = server.call("POST", "/configs/create", Some(body.clone())).await;
     let config = server
-        .get(&format!("/configs/{}", made["ID"].as_str().unwrap()))
+        .get(&format!("/configs/{}", created["ID"].as_str().unwrap()))
         .await;
     assert_eq!(config["Spec"], body);
     let counts = [
@@ -39,7 +39,7 @@ async fn a_secret_is_kept_and_never_told() {
         ("secrets", json!({"names": ["key"], "name": ["x"]}), 1),
         ("secrets", json!({"label": ["a=b"]}), 1),
         ("secrets", json!({"label": ["a=c"]}), 0),
-        ("configs", json!({"id": [made["ID"]]}), 1),
+        ("configs", json!({"id": [created["ID"]]}), 1),
     ];
     for (kind, filters, count) in counts {
         let path = format!("/{kind}?filters={}", encode(&filters.to_string()));
@@ -56,23 +56,23 @@ async fn a_secret_is_kept_and_never_told() {
 }
 
 #[tokio::test]
-async fn no_service_gets_the_account_that_orders_certificates() {
+async fn services_cannot_mount_acme_account() {
     let server = manager().await;
     let secret = json!({"Name": "account", "Data": "eA==", "Labels": {"skep.gateway.account": "https://ca.example.com"}});
-    let (_, made) = server.call("POST", "/secrets/create", Some(secret)).await;
-    let reference = json!({"SecretID": made["ID"], "SecretName": "account", "File": {"Name": "a"}});
+    let (_, created) = server.call("POST", "/secrets/create", Some(secret)).await;
+    let reference = json!({"SecretID": created["ID"], "SecretName": "account", "File": {"Name": "a"}});
     let service = with_reference("Secrets", &reference);
-    let (status, answer) = server.call("POST", "/services/create", Some(service)).await;
-    assert_eq!(status, 400, "{answer}");
+    let (status, response) = server.call("POST", "/services/create", Some(service)).await;
+    assert_eq!(status, 400, "{response}");
     assert!(
-        answer["message"].as_str().unwrap().contains("secret account"),
-        "{answer}"
+        response["message"].as_str().unwrap().contains("secret account"),
+        "{response}"
     );
 }
 
 /// `docker stack deploy` sends such an update every time.
 #[tokio::test]
-async fn only_labels_change() {
+async fn update_changes_only_labels() {
     let server = manager().await;
     let body = |labels: Value, data: Value| json!({"Name": "key", "Data": data, "Labels": labels});
     let data = || json!("aHVudGVyMg==");
@@ -81,13 +81,13 @@ async fn only_labels_change() {
         .await;
     let version = server.get("/secrets/key").await["Version"]["Index"].clone();
     let path = format!("/secrets/key/update?version={version}");
-    let (status, answer) = server
+    let (status, response) = server
         .call("POST", &path, Some(body(json!({"a": "b"}), json!("eA=="))))
         .await;
     let text = format!(
         "{INVALID}only updates to Labels are allowed: to replace the content of secret key, give it the label skep.secret.mutable=true, or run 'skep secret update key FILE'"
     );
-    assert_eq!((status, &answer["message"]), (400, &json!(text)));
+    assert_eq!((status, &response["message"]), (400, &json!(text)));
     let changed = server
         .call("POST", &path, Some(body(json!({"a": "b"}), data())))
         .await;
@@ -96,19 +96,19 @@ async fn only_labels_change() {
         server.get("/secrets/key").await["Spec"]["Labels"],
         json!({"a": "b"})
     );
-    let (status, answer) = server
+    let (status, response) = server
         .call("POST", &path, Some(body(json!({}), Value::Null)))
         .await;
     let text = "rpc error: code = Unknown desc = update out of sequence";
-    assert_eq!((status, &answer["message"]), (500, &json!(text)));
+    assert_eq!((status, &response["message"]), (500, &json!(text)));
 }
 
 #[tokio::test]
 async fn a_dry_run_compares_and_stores_nothing() {
     let server = manager().await;
     let body = json!({"Name": "key", "Data": base64(1)});
-    let (_, made) = server.call("POST", "/secrets/create", Some(body)).await;
-    let reference = json!({"SecretID": made["ID"], "SecretName": "key", "File": {"Name": "a"}});
+    let (_, created) = server.call("POST", "/secrets/create", Some(body)).await;
+    let reference = json!({"SecretID": created["ID"], "SecretName": "key", "File": {"Name": "a"}});
     let service = with_reference("Secrets", &reference);
     server.call("POST", "/services/create", Some(service)).await;
     for (size, dry_run, expected) in [
@@ -131,13 +131,13 @@ async fn a_dry_run_compares_and_stores_nothing() {
 }
 
 #[tokio::test]
-async fn bad_ones_are_refused_in_swarms_words() {
-    let served = manager().await;
+async fn invalid_payloads_return_swarm_errors() {
+    let server = manager().await;
     let long = "a".repeat(64);
     for (kind, name) in [("secrets", "key"), ("configs", "key"), ("secrets", &long)] {
         let body = json!({"Name": name, "Data": "eA=="});
-        let made = served.call("POST", &format!("/{kind}/create"), Some(body)).await;
-        assert_eq!(made.0, 201, "{made:?}");
+        let created = server.call("POST", &format!("/{kind}/create"), Some(body)).await;
+        assert_eq!(created.0, 201, "{created:?}");
     }
     let name = "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]";
     let size = |kind: &str, limit: usize| {
@@ -221,27 +221,27 @@ async fn bad_ones_are_refused_in_swarms_words() {
     ];
     for (kind, body, status, message) in cases {
         let shown: String = body.to_string().chars().take(200).collect();
-        let (got, answer) = served.call("POST", &format!("/{kind}/create"), Some(body)).await;
+        let (got, response) = server.call("POST", &format!("/{kind}/create"), Some(body)).await;
         assert_eq!(
-            (got, answer["message"].as_str().unwrap_or("")),
+            (got, response["message"].as_str().unwrap_or("")),
             (status, message.as_str()),
             "{kind} {shown}"
         );
     }
-    let bad = served
+    let bad = server
         .call("POST", "/secrets/create", Some(json!({"Name": "s", "Data": "?"})))
         .await;
     assert_eq!(bad.0, 400);
     let old = json!({"Name": "c", "Data": "eA==", "Templating": {"Name": "golang"}});
-    let (status, answer) = served.call("POST", "/v1.36/configs/create", Some(old)).await;
+    let (status, response) = server.call("POST", "/v1.36/configs/create", Some(old)).await;
     let text = "config templating is not supported on the specified API version: 1.36";
-    assert_eq!((status, &answer["message"]), (400, &json!(text)));
+    assert_eq!((status, &response["message"]), (400, &json!(text)));
 }
 
 #[tokio::test]
-async fn what_a_service_reads_stays() {
+async fn secret_in_use_cannot_be_removed() {
     let server = manager().await;
-    let (_, made) = server
+    let (_, created) = server
         .call(
             "POST",
             "/secrets/create",
@@ -249,14 +249,14 @@ async fn what_a_service_reads_stays() {
         )
         .await;
     let file = json!({"Name": "f", "UID": "1", "GID": "2", "Mode": 256});
-    let reference = json!({"SecretID": made["ID"], "SecretName": "key", "File": file});
+    let reference = json!({"SecretID": created["ID"], "SecretName": "key", "File": file});
     server.service(with_reference("Secrets", &reference)).await;
     let service = server.get("/services/web").await;
     let container = &service["Spec"]["TaskTemplate"]["ContainerSpec"];
     assert_eq!(container["Secrets"], json!([reference]));
-    let (status, answer) = server.call("DELETE", "/secrets/key", None).await;
+    let (status, response) = server.call("DELETE", "/secrets/key", None).await;
     let text = format!("{INVALID}secret 'key' is in use by the following service: web");
-    assert_eq!((status, &answer["message"]), (400, &json!(text)));
+    assert_eq!((status, &response["message"]), (400, &json!(text)));
     server.call("DELETE", "/services/web", None).await;
     assert_eq!(server.call("DELETE", "/secrets/key", None).await.0, 204);
 }

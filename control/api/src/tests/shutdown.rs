@@ -26,7 +26,7 @@ async fn read_response(mut stream: UnixStream) -> String {
 }
 
 #[tokio::test]
-async fn clients_that_have_connected_are_answered() {
+async fn connected_clients_get_a_response() {
     let server = inactive().await;
     let direct = (0..20).map(|_| queue(&server, "skep.sock", PING).unwrap());
     let mut clients: Vec<UnixStream> = direct.collect();
@@ -40,19 +40,19 @@ async fn clients_that_have_connected_are_answered() {
 
 #[tokio::test]
 async fn an_upload_gets_an_error_and_holds_no_socket_open() {
-    let served = inactive().await;
+    let server = inactive().await;
     let head = b"POST /images/load HTTP/1.1\r\nHost: docker\r\nContent-Length: 1000\r\n\r\n";
-    let mut upload = queue(&served, "skep.sock", head).unwrap();
+    let mut upload = queue(&server, "skep.sock", head).unwrap();
     upload.write_all(b"the first part").await.unwrap();
-    let mut idle = queue(&served, "skep.sock", PING).unwrap();
+    let mut idle = queue(&server, "skep.sock", PING).unwrap();
     idle.read_u8().await.unwrap();
-    served.stop.cancel();
+    server.stop.cancel();
     // The server has begun to stop when it closes the idle connection.
     read_response(idle).await;
     for socket in ["skep.sock", "relay.sock"] {
-        match queue(&served, socket, &[]) {
+        match queue(&server, socket, &[]) {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionRefused),
-            Ok(_) => panic!("{socket} takes a connection that nobody will answer"),
+            Ok(_) => panic!("{socket} accepts a connection that is never served"),
         }
     }
     let text = read_response(upload).await;

@@ -193,7 +193,7 @@ impl<'a> NodeClient<'a> {
         if responses.is_empty() {
             let mut text = format!("no node has a volume {name}");
             if !unreachable.is_empty() {
-                text += &format!("; no answer from {}", unreachable.join(", "));
+                text += &format!("; no response from {}", unreachable.join(", "));
             }
             return Err(api_error(StatusCode::NOT_FOUND, text));
         }
@@ -255,7 +255,7 @@ impl<'a> NodeClient<'a> {
         };
         let response = timeout(REQUEST_TIMEOUT, exchange).await;
         response.unwrap_or_else(|_| {
-            let text = format!("node {} did not answer", node_name(node));
+            let text = format!("node {} did not respond", node_name(node));
             Err(api_error(StatusCode::GATEWAY_TIMEOUT, text))
         })
     }

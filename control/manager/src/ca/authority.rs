@@ -30,7 +30,7 @@ const NO_EXPIRY: i64 = 253_402_300_799;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("make the root certificate")]
+    #[error("create the root certificate")]
     MakeRoot(#[source] rcgen::Error),
     #[error("load the root key")]
     LoadRoot(#[source] rcgen::Error),
@@ -38,7 +38,7 @@ pub enum AuthorityError {
     Request(#[source] rcgen::Error),
     #[error("the certificate signing request's key is not ECDSA P-256")]
     KeyType,
-    #[error("make a key and a certificate signing request")]
+    #[error("create a key and a certificate signing request")]
     MakeRequest(#[source] rcgen::Error),
     #[error("sign the certificate of node {node_id}")]
     Sign {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_what_the_authority_decided() {
+    fn certificate_contains_issued_claims() {
         let now = 1_800_000_000;
         let authority = Authority::generate().unwrap();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn no_clock_makes_a_certificate_that_cannot_be_read() {
+    fn certificate_parses_for_any_clock_value() {
         let authority = Authority::generate().unwrap();
         let request = SigningRequest::from_pem(&generate_csr().unwrap().1).unwrap();
         for now in [i64::MIN, -1, 0, NO_EXPIRY, i64::MAX] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_and_garbage_are_refused() {
+    fn rejects_wrong_key_type_and_malformed_csr() {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let csr = CertificateParams::default()
             .serialize_request(&key)

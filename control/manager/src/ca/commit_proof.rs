@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_node_can_claim_more_than_it_was_told() {
+    fn proof_is_invalid_for_higher_index() {
         let seen = prove(b"key", 7);
         assert!(is_valid(b"key", &seen));
         assert!(!is_valid(b"another", &seen));

@@ -1,6 +1,6 @@
 //! Creates the TLS certificate with which managers serve the dashboard.
 //!
-//! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust
+//! The certificate is self-signed. If the swarm's root signed it, users would configure browsers to trust
 //! that root, and then every manager could pose as any site. The certificate does not expire, because
 //! browsers warn about it anyway. Once the user has accepted the certificate, the browser remembers it.
 
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_names_managers() {
+    fn certificate_lists_valid_manager_names() {
         let names = ["localhost", "192.0.2.1", "not a name \u{fc}"].map(String::from);
         let pem = certificate(names).unwrap();
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();

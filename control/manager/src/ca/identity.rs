@@ -212,7 +212,7 @@ mod tests {
     use crate::ca::authority::{DEFAULT_NODE_CERT_LIFETIME, SigningRequest, generate_csr};
 
     #[test]
-    fn an_identity_survives_the_disk_and_is_private() {
+    fn identity_round_trips_in_private_file() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(Identity::load(directory.path(), None).unwrap(), None);
         let authority = Authority::generate().unwrap();
@@ -241,9 +241,9 @@ mod tests {
         assert_eq!(identity.claims().unwrap().subject, subject);
         for name in [CERT_FILE, ROOT_FILE] {
             let path = directory.path().join(name);
-            let whole = std::fs::read(&path).unwrap();
-            for bit in 0..whole.len() * 8 {
-                let mut flipped = whole.clone();
+            let intact = std::fs::read(&path).unwrap();
+            for bit in 0..intact.len() * 8 {
+                let mut flipped = intact.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 std::fs::write(&path, &flipped).unwrap();
                 let loaded = Identity::load(directory.path(), None);
@@ -252,7 +252,7 @@ mod tests {
                     "{name}, bit {bit}"
                 );
             }
-            std::fs::write(&path, &whole).unwrap();
+            std::fs::write(&path, &intact).unwrap();
         }
     }
 }

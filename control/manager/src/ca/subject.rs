@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_serial_number_reads_as_it_was_written() {
+    fn serial_number_round_trips() {
         let subject = Subject {
             node_id: "n".into(),
             cluster_id: "c".into(),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_from_nothing_else() {
+    fn non_certificate_has_no_claims() {
         assert!(parse_claims(b"no certificate").is_none());
     }
 }

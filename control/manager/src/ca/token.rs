@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_has_swarm_form_and_names_its_root() {
+    fn token_has_swarm_format_and_root_digest() {
         let token = generate("root", [255; 16]);
         assert_eq!(token.len(), "SWMTKN-1-".len() + 50 + 1 + 25);
         assert_eq!(parse(&token).unwrap(), root_digest("root"));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn comparison_sees_every_byte() {
+    fn comparison_covers_every_byte() {
         let token = generate("root", [1; 16]);
         assert!(constant_time_eq(&token, &token.clone()));
         for position in 0..token.len() {

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lets_in_whom_it_was_made_for_until_its_end() {
+    fn token_grants_its_role_until_expiry() {
         let text = |number| token::generate("root", [number; 16]);
         let ending = |number: u8, role: Role, expires_at, uses_left| JoinToken {
             id: format!("t{number}"),

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_reads_as_it_is_shown() {
+    fn key_round_trips_as_text() {
         let key = UnlockKey::new([7; 32]);
         assert!(key.text().starts_with("SWMKEY-1-") && key.text().len() == 9 + 43);
         assert_eq!(UnlockKey::parse(&key.text()), Ok(key));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_is_not_no_lock() {
+    fn malformed_key_is_an_error() {
         let key = UnlockKey::new([7; 32]);
         assert_eq!(UnlockKey::from_state(""), Ok(None));
         assert_eq!(UnlockKey::from_state(&key.text()), Ok(Some(key)));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_key_opens_at_the_same_place() {
+    fn open_requires_same_key_and_context() {
         let key = UnlockKey::new([7; 32]);
         let sealed = key.seal(b"here", b"secret", [1; 24]).unwrap();
         assert_eq!(key.open(b"here", &sealed, [1; 24]).unwrap().as_slice(), b"secret");

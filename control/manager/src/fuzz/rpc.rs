@@ -69,14 +69,14 @@ fn start() -> Run {
         if world.state.index != first.state.index {
             world.age();
             let changes = Assignments::default().changes_to(&world.items(WORKER));
-            let word = ManagerMessage::Assignments(
+            let payload = ManagerMessage::Assignments(
                 AssignmentsMessage {
                     changes,
                     ..AssignmentsMessage::default()
                 }
                 .into(),
             );
-            assert!(!secret_contents::split(word, &Default::default()).is_empty());
+            assert!(!secret_contents::split(payload, &Default::default()).is_empty());
         }
     })
 }
@@ -87,7 +87,7 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
         Body::Session(message) => message
             .message
             .into_iter()
-            .for_each(|word| handle_message(world, word)),
+            .for_each(|payload| handle_message(world, payload)),
         Body::CreateAttachment(create) => {
             from_worker(
                 world,
@@ -118,7 +118,7 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
     }
 }
 
-fn handle_message(world: &mut World, word: AgentMessage) {
+fn handle_message(world: &mut World, payload: AgentMessage) {
     let (sender, mut queue) = mpsc::channel(4);
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
     dispatcher.begin(&mut queue);
@@ -128,10 +128,10 @@ fn handle_message(world: &mut World, word: AgentMessage) {
         .unwrap();
     // The opening node status is empty, and is skipped.
     assert!(queue.try_recv().is_ok());
-    let heard = dispatcher.handle_message(WORKER, session.id, word);
-    heard.now_or_never().expect("the queue has room");
-    while let Ok(news) = queue.try_recv() {
-        let change = match news {
+    let handled = dispatcher.handle_message(WORKER, session.id, payload);
+    handled.now_or_never().expect("the queue has capacity");
+    while let Ok(event) = queue.try_recv() {
+        let change = match event {
             NodeEvent::Node(report) => Change::ReportNode(*report),
             NodeEvent::Tasks { node_id, reports, .. } => {
                 Change::ReportTasks(ReportTasks { node_id, reports })

@@ -57,8 +57,10 @@ pub fn all() -> Vec<Vec<u8>> {
     lists.into_iter().flatten().map(encode).collect()
 }
 
-fn session_call(word: AgentMessage) -> Body {
-    Body::Session(Box::new(NodeToManager { message: Some(word) }))
+fn session_call(message: AgentMessage) -> Body {
+    Body::Session(Box::new(NodeToManager {
+        message: Some(message),
+    }))
 }
 
 fn hello(hostname: &str) -> Body {

@@ -2,7 +2,7 @@
 //! state loses its vote. `raft/audit.rs` hashes the states and stops such a manager.
 //!
 //! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers,
-//! nobody can tell which state is right.
+//! the correct state is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,12 +34,12 @@ fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Has
     let others = || reported.iter().filter(|(id, _)| voters.contains(id));
     let is_outvoted = |index: &u64, hash: &Vec<u8>| {
         let mut counts: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
-        for theirs in others().filter_map(|(_, hashes)| hashes.get(index)) {
-            *counts.entry(theirs).or_default() += 1;
+        for other_hash in others().filter_map(|(_, hashes)| hashes.get(index)) {
+            *counts.entry(other_hash).or_default() += 1;
         }
         counts
             .into_iter()
-            .any(|(theirs, count)| theirs != hash && count > voters.len() / 2)
+            .any(|(other_hash, count)| other_hash != hash && count > voters.len() / 2)
     };
     member_hashes
         .iter()
@@ -125,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_of_all_voters_decides_and_without_one_nobody() {
-        let told = |all: &[(u64, &[(u64, u8)])]| -> BTreeMap<u64, Hashes> {
+    fn divergence_is_decided_by_voter_majority() {
+        let hashes_of = |all: &[(u64, &[(u64, u8)])]| -> BTreeMap<u64, Hashes> {
             let hashes = |of: &[(u64, u8)]| of.iter().map(|(index, hash)| (*index, vec![*hash])).collect();
             all.iter().map(|(id, of)| (*id, hashes(of))).collect()
         };
         let three = BTreeSet::from([1, 2, 3]);
-        let all = told(&[(1, &[(5, 1), (9, 1)]), (2, &[(9, 1)]), (3, &[(5, 2), (9, 2)])]);
+        let all = hashes_of(&[(1, &[(5, 1), (9, 1)]), (2, &[(9, 1)]), (3, &[(5, 2), (9, 2)])]);
         assert_eq!(
             differs_at(3, &three, &all),
             Some(9),
@@ -139,10 +139,10 @@ mod tests {
         );
         assert_eq!(differs_at(1, &three, &all), None);
         assert_eq!(differs_at(4, &three, &all), None);
-        let two = told(&[(1, &[(9, 1)]), (2, &[(9, 2)])]);
+        let two = hashes_of(&[(1, &[(9, 1)]), (2, &[(9, 2)])]);
         assert_eq!(differs_at(2, &BTreeSet::from([1, 2]), &two), None);
         assert_eq!(differs_at(2, &three, &two), None);
-        let all_differ = told(&[(1, &[(9, 1)]), (2, &[(9, 2)]), (3, &[(9, 3)])]);
+        let all_differ = hashes_of(&[(1, &[(9, 1)]), (2, &[(9, 2)]), (3, &[(9, 3)])]);
         assert!((1..4).all(|id| differs_at(id, &three, &all_differ).is_none()));
     }
 }

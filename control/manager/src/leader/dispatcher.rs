@@ -25,7 +25,7 @@ use crate::rpc::wire::{
 };
 
 /// The max number of queued messages for a slow node. While the queue is full, nothing is added. Once there
-/// is room, the node gets one update to the newest state.
+/// is space, the node gets one update to the newest state.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The max number of queued log and tunnel requests for a node. Further callers wait.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
@@ -240,9 +240,9 @@ impl Dispatcher {
             }
             // As in Swarm, only heartbeats prove that a node is alive. If reports counted too, a node that
             // dies right after a report would be detected up to one period later.
-            if let AgentMessage::Heartbeat(beat) = &message {
+            if let AgentMessage::Heartbeat(heartbeat) = &message {
                 inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
-                let offset = beat.now.saturating_sub(self.clock.now());
+                let offset = heartbeat.now.saturating_sub(self.clock.now());
                 inner.clock_offsets.insert(node_id.to_string(), offset);
             }
             ended
@@ -261,7 +261,7 @@ impl Dispatcher {
             }
             AgentMessage::Status(status) => NodeEvent::Node(Box::new(status.report(node_id))),
         };
-        // Stop waiting for room in the event queue if the session ends.
+        // Stop waiting for space in the event queue if the session ends.
         tokio::select! {
             biased;
             () = ended.cancelled() => {}
@@ -274,10 +274,10 @@ impl Dispatcher {
     /// node's heartbeats are not read then. Never returns.
     async fn extend_heartbeat(&self, node_id: &str) {
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             tokio::time::sleep(HEARTBEAT_EXTENSION_INTERVAL).await;
             if let Some(last_heartbeat) = self.inner.lock().last_heartbeats.get_mut(node_id) {
-                *last_heartbeat = (*last_heartbeat + began.elapsed()).min(Instant::now());
+                *last_heartbeat = (*last_heartbeat + started_at.elapsed()).min(Instant::now());
             }
         }
     }
@@ -414,7 +414,7 @@ fn welcome(period: Duration) -> ManagerMessage {
 
 impl Session {
     fn finish(self) {
-        // Tell the node that the session ends. If the queue is full, the node still notices when the stream
+        // Notify the node that the session ends. If the queue is full, the node still notices when the stream
         // closes.
         if self
             .messages

@@ -1,10 +1,10 @@
-//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to
+//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the new member may take to
 //! respond at its address and to copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs`
-//! decides when the newcomer has caught up. `run/join.rs` is the newcomer's side.
+//! decides when it has caught up. `run/join.rs` is the client side.
 //!
-//! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request
+//! The new member starts as a learner, which does not count in any quorum. It sends its join request
 //! repeatedly, and becomes a voter only while the leader handles one of these requests. A refusal guarantees
-//! that the newcomer is not a voter, so the newcomer can safely remove its data.
+//! that the member is not a voter, so it can safely remove its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::raft::types::Member;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one request waits for the learner to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
-/// A join has failed when the newcomer has sent no request, or no response, for this long.
+/// A join has failed when the new member has sent no request, or no response, for this long.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of one join request.
@@ -35,7 +35,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum JoinStatus {
     Voter,
     CatchingUp,
-    /// This manager is not the leader, or cannot commit right now. The newcomer retries.
+    /// This manager is not the leader, or cannot commit right now. The new member retries.
     Undecided,
 }
 
@@ -59,7 +59,7 @@ impl Attempts {
         attempt.started_at.elapsed()
     }
 
-    /// Whether the newcomer has sent no request for too long. If it has sent none in this term, the time
+    /// Whether the new member has sent no request for too long. If it has sent none in this term, the time
     /// counts from when this leader first saw it.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.for_term(term);
@@ -230,8 +230,8 @@ impl Joins {
         self.members.report(report).await
     }
 
-    /// Removes a newcomer from the Raft group and from the list of managers. With `remove_node`, also removes
-    /// the node. Fails if the newcomer has become a voter in the meantime.
+    /// Removes a new member from the Raft group and the list of managers. With `remove_node`, also removes
+    /// the node. Fails if the new member has become a voter in the meantime.
     async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
         tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
         let _guard = self.members.lock_changes().await;
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_join_is_abandoned_when_nobody_asks_and_each_term_counts_anew() {
+    async fn idle_join_is_abandoned_and_timer_resets_per_term() {
         let attempts = Attempts::default();
         assert!(!attempts.is_abandoned(2, 1));
         tokio::time::advance(ABANDON_TIMEOUT / 2).await;

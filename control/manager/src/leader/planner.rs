@@ -49,7 +49,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
             tracing::debug!(changes = changes.len(), "planned");
             rounds += 1;
             if rounds > MAX_UNTHROTTLED_ROUNDS {
-                tracing::warn!(rounds, "the planners find no end");
+                tracing::warn!(rounds, "the planners do not converge");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             let before = current.index;
@@ -95,7 +95,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
     match wake_at {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
-            // Avoids a busy loop if the planner asks to wake at a time when there is nothing to do.
+            // Avoids a busy loop if the planner requests a wakeup at a time when there is nothing to do.
             tokio::time::sleep(Duration::from_nanos(nanos).max(throttle::MIN_PERIOD)).await;
         }
         None => std::future::pending().await,

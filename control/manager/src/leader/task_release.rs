@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_clean_up_to_what_it_acknowledged() {
+    fn applied_index_follows_acks() {
         let mut progress = Progress::default();
         progress.record_computed(5, true);
         assert_eq!(progress.applied_index(), 0);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_with_an_acknowledged_index_needs_no_second_acknowledgement() {
+    fn acked_index_needs_no_second_ack() {
         let mut progress = Progress::default();
         progress.acknowledge(5);
         progress.record_computed(5, true);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_released_when_the_last_session_is_clean_and_stays_released() {
+    fn release_waits_for_last_session_and_is_final() {
         let mut released = BTreeSet::new();
         let tasks = || [("t".to_string(), 10)];
         assert!(!release(&mut released, tasks(), [10, 9]));

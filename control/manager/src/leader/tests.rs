@@ -41,7 +41,7 @@ enum ScriptedResponse {
 /// A Raft log of one manager. A proposal without a scripted response is applied at once.
 struct Script {
     state: watch::Sender<Arc<ClusterState>>,
-    answers: Mutex<VecDeque<ScriptedResponse>>,
+    responses: Mutex<VecDeque<ScriptedResponse>>,
     proposed: Mutex<Vec<Change>>,
     began: Instant,
 }
@@ -57,7 +57,7 @@ impl Log for Script {
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.proposed.lock().push(change.clone());
-        let response = self.answers.lock().pop_front();
+        let response = self.responses.lock().pop_front();
         match response {
             Some(ScriptedResponse::Fails(error)) => return Err(error),
             Some(ScriptedResponse::Ignored) => return Ok(Applied::default()),
@@ -121,7 +121,7 @@ impl Script {
 
     fn fail(&self, times: usize) {
         let failures = (0..times).map(|_| ScriptedResponse::Fails(ControlError::NoLeader));
-        self.answers.lock().extend(failures);
+        self.responses.lock().extend(failures);
     }
 
     fn create_service(&self) {
@@ -142,7 +142,7 @@ impl Script {
 struct Leader {
     log: Arc<Script>,
     dispatcher: Arc<Dispatcher>,
-    news: Arc<tokio::sync::Mutex<mpsc::Receiver<NodeEvent>>>,
+    events: Arc<tokio::sync::Mutex<mpsc::Receiver<NodeEvent>>>,
 }
 
 impl Leader {
@@ -171,17 +171,17 @@ impl Leader {
         };
         let log = Script {
             state: watch::Sender::new(Arc::new(state)),
-            answers: Mutex::default(),
+            responses: Mutex::default(),
             proposed: Mutex::default(),
             began: Instant::now(),
         };
-        let (sender, mut news) = mpsc::channel(64);
+        let (sender, mut events) = mpsc::channel(64);
         let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
-        dispatcher.begin(&mut news);
+        dispatcher.begin(&mut events);
         Leader {
             log: Arc::new(log),
             dispatcher: Arc::new(dispatcher),
-            news: Arc::new(tokio::sync::Mutex::new(news)),
+            events: Arc::new(tokio::sync::Mutex::new(events)),
         }
     }
 
@@ -219,9 +219,11 @@ struct Session {
 }
 
 impl Session {
-    fn send(&self, word: AgentMessage) {
-        let heard = self.dispatcher.handle_message(self.node_id, self.opened.id, word);
-        heard.now_or_never().expect("the queue has room");
+    fn send(&self, message: AgentMessage) {
+        let handled = self
+            .dispatcher
+            .handle_message(self.node_id, self.opened.id, message);
+        handled.now_or_never().expect("the queue has capacity");
     }
 
     fn heartbeat(&self, ahead: Nanos) {
@@ -235,19 +237,24 @@ impl Session {
     async fn read(&mut self) -> Vec<ManagerMessage> {
         settle().await;
         let sent = std::iter::from_fn(|| self.opened.messages.try_recv().ok());
-        let sent = sent.map(|word| ManagerToNode { message: Some(word) }.encode_to_vec());
-        let words: Vec<_> = sent
+        let sent = sent.map(|message| {
+            ManagerToNode {
+                message: Some(message),
+            }
+            .encode_to_vec()
+        });
+        let messages: Vec<_> = sent
             .map(|bytes| ManagerToNode::decode(&bytes[..]).unwrap().message.unwrap())
             .collect();
-        for word in &words {
-            if let ManagerMessage::Assignments(assignments) = word {
+        for message in &messages {
+            if let ManagerMessage::Assignments(assignments) = message {
                 assert_eq!(assignments.applies_to, self.at);
                 assert_eq!(assignments.kind() == AssignmentsKind::Complete, self.at == 0);
                 self.items.apply(&assignments.changes);
                 self.at = assignments.results_in;
             }
         }
-        words
+        messages
     }
 
     async fn acknowledge(&mut self) {

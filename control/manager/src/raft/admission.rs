@@ -125,11 +125,13 @@ async fn halt_on_divergence(group: &Group, index: u64) -> Status {
     let lost = describe_changes(group, index..=last).await;
     group.halt(format!(
         "This manager has entries {index} to {last} of the swarm's log ({lost}), which the other managers do not have: the disk \
-         of one of them was set back while this one was away. To give these changes up, demote this node and promote it \
+         of one of them was rolled back while this one was away. To give these changes up, demote this node and promote it \
          again. To go on from them instead, have the other managers leave, run `docker swarm init --force-new-cluster` here, \
          and join them again."
     )).await;
-    Status::failed_precondition("this manager has entries that the leader does not have: it takes no part")
+    Status::failed_precondition(
+        "this manager has entries that the leader does not have: it no longer participates",
+    )
 }
 
 async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
@@ -215,18 +217,18 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_applied_entries_never_reaches_openraft() {
+    fn entries_conflicting_with_applied_log_are_rejected() {
         let id = |term, index| LogId::new(CommittedLeaderId::new(term, 1), index);
         let mut lineage = Lineage::default();
         (0..5).for_each(|index| lineage.push(id(1, index)));
-        let look = |request| check_against_lineage(&lineage, &request);
-        assert_eq!(look(request(None, &[])), Ok(Admission::Pass));
+        let check = |request| check_against_lineage(&lineage, &request);
+        assert_eq!(check(request(None, &[])), Ok(Admission::Pass));
         assert_eq!(
-            look(request(Some((1, 2)), &[(1, 3), (1, 4), (2, 5)])),
+            check(request(Some((1, 2)), &[(1, 3), (1, 4), (2, 5)])),
             Ok(Admission::Pass)
         );
-        assert_eq!(look(request(Some((2, 4)), &[(2, 5)])), Ok(Admission::Conflict));
-        assert_eq!(look(request(Some((1, 2)), &[(1, 3), (2, 4), (2, 5)])), Err(4));
-        assert_eq!(look(request(Some((1, 9)), &[(1, 10)])), Ok(Admission::Pass));
+        assert_eq!(check(request(Some((2, 4)), &[(2, 5)])), Ok(Admission::Conflict));
+        assert_eq!(check(request(Some((1, 2)), &[(1, 3), (2, 4), (2, 5)])), Err(4));
+        assert_eq!(check(request(Some((1, 9)), &[(1, 10)])), Ok(Admission::Pass));
     }
 }

@@ -40,8 +40,8 @@ pub async fn report_hashes(group: Arc<Group>) {
         if let Some(index) = send_hashes(&group, hashes).await {
             group.halt(format!(
                 "The state of this manager at entry {index} of the swarm's log differs from that of most managers, though all have \
-                 applied the same entries. It takes no part any more. For a fresh copy, demote this node and promote it again; if \
-                 that happens without a damaged disk or memory, it is a fault of Skep."
+                 applied the same entries. It no longer participates. For a fresh copy, demote this node and promote it again; if \
+                 that happens without a damaged disk or memory, it is a bug in Skep."
             )).await;
             return;
         }

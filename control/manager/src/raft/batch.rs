@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_back_in_order_and_a_batch_is_no_command() {
+    fn batch_round_trips_and_is_not_a_command() {
         let commands = [command(1), command(2)];
         let batch = pack(commands.iter().map(Message::encode_to_vec).collect());
         assert_eq!(unpack(&batch).unwrap(), commands);

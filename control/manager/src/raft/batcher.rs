@@ -148,7 +148,7 @@ impl<C: Core> Batcher<C> {
         };
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
             if sender.send(outcome).is_err() {
-                tracing::debug!("nobody waits for the result of a command");
+                tracing::debug!("no caller waits for the result of a command");
             }
         }
     }
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn commands_that_wait_share_an_entry_as_far_as_they_fit() {
+    async fn queued_commands_share_entry_up_to_limit() {
         let batcher = Batcher::new(Scripted::default());
         let mut writes = Vec::new();
         for (number, bytes) in [(1, 0), (2, 0), (3, 0), (4, 2 * MAX_BATCH_BYTES), (5, 0)] {
@@ -242,19 +242,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_gives_up_takes_only_its_own_command_along() {
+    async fn cancelled_caller_drops_only_its_command() {
         let batcher = Batcher::new(Scripted::default());
-        let under_way = write(&batcher, 1, 0).await;
+        let in_flight = write(&batcher, 1, 0).await;
         let kept = write(&batcher, 2, 0).await;
         let waiting = write(&batcher, 3, 0).await;
-        under_way.abort();
+        in_flight.abort();
         waiting.abort();
         assert_eq!(kept.await.unwrap(), Ok(vec![2]));
         assert_eq!(*batcher.core.entries.lock(), [[1], [2]]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_entry_without_an_answer_holds_up_others_only_until_the_lead_ends() {
+    async fn stuck_entry_blocks_queue_only_until_step_down() {
         let batcher = Batcher::new(Scripted::default());
         let hanging = write(&batcher, HANGS, 0).await;
         let later = [write(&batcher, 2, 0).await, write(&batcher, TOO_LATE, 0).await];

@@ -21,14 +21,14 @@ fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
 pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     let mut metrics = group.raft().metrics();
     loop {
-        let began = Instant::now();
-        let goal = group.history().last().map(|last| last.index);
-        while match_index(group, raft_id) < goal {
+        let start = Instant::now();
+        let target_index = group.history().last().map(|last| last.index);
+        while match_index(group, raft_id) < target_index {
             if metrics.changed().await.is_err() {
                 return false;
             }
         }
-        if began.elapsed() < MIN_ELECTION_TIMEOUT {
+        if start.elapsed() < MIN_ELECTION_TIMEOUT {
             return true;
         }
     }

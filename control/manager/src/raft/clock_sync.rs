@@ -1,4 +1,4 @@
-//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and
+//! Regularly queries the other managers for their time, with a timeout. `clock.rs` and
 //! `control/orchestrator/src/clock_skew.rs` decide which time to use. Managers follow the majority, so one
 //! wrong clock cannot expire certificates or delay tasks, even if it is the leader's clock.
 

@@ -47,13 +47,13 @@ pub fn may_campaign(
     voters: &[BTreeSet<u64>],
     results: &[PreVoteResult],
 ) -> bool {
-    let willing: BTreeSet<u64> = results
+    let granted: BTreeSet<u64> = results
         .iter()
         .filter(|result| !result.has_leader && result.last_log_id <= own_last)
         .map(|result| result.raft_id)
         .chain([local_id])
         .collect();
-    is_quorum(voters, &willing)
+    is_quorum(voters, &granted)
 }
 
 /// Decides when this member campaigns next.
@@ -123,7 +123,7 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if !group.history().may_lead(group.last_log_id()) {
-            // Do not campaign: this member lacks committed entries, or has not yet asked the others about
+            // Do not campaign: this member lacks committed entries, or has not yet queried the others about
             // them.
             timer.start = Instant::now();
             continue;
@@ -254,26 +254,26 @@ mod tests {
     }
 
     #[test]
-    fn standing_needs_a_majority_that_hears_no_leader_and_is_not_ahead() {
+    fn campaign_requires_pre_vote_majority() {
         let voters = [BTreeSet::from([1, 2, 3])];
-        let stand = |answers: &[PreVoteResult]| may_campaign(1, log_id(2, 10), &voters, answers);
-        assert!(!stand(&[]));
-        assert!(stand(&[response(2, false, log_id(2, 10))]));
-        assert!(!stand(&[
+        let can_campaign = |results: &[PreVoteResult]| may_campaign(1, log_id(2, 10), &voters, results);
+        assert!(!can_campaign(&[]));
+        assert!(can_campaign(&[response(2, false, log_id(2, 10))]));
+        assert!(!can_campaign(&[
             response(2, true, log_id(2, 10)),
             response(3, true, log_id(2, 10))
         ]));
-        assert!(!stand(&[response(2, false, log_id(2, 11))]));
-        assert!(!stand(&[response(2, false, log_id(3, 1))]));
-        assert!(stand(&[
+        assert!(!can_campaign(&[response(2, false, log_id(2, 11))]));
+        assert!(!can_campaign(&[response(2, false, log_id(3, 1))]));
+        assert!(can_campaign(&[
             response(2, true, log_id(2, 9)),
             response(3, false, log_id(2, 9))
         ]));
-        assert!(!stand(&[response(9, false, None)]));
+        assert!(!can_campaign(&[response(9, false, None)]));
     }
 
     #[test]
-    fn timeouts_grow_with_elections_that_made_no_leader() {
+    fn timeout_grows_after_failed_elections() {
         for lost in 0..10 {
             let growth = 1 << lost.min(MAX_DOUBLINGS);
             let range = MIN_ELECTION_TIMEOUT * growth..MAX_ELECTION_TIMEOUT * growth;

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_reason_stays() {
+    fn keeps_first_halt_reason() {
         let halt = Halt::default();
         assert_eq!(
             (halt.subscribe().borrow().clone(), halt.is_transient()),
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_passes() {
+    fn full_disk_is_transient() {
         let halt = Halt::default();
         halt.temporarily(write_error_reason(&io::Error::from_raw_os_error(28)));
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Numbers the leader's heartbeat rounds, and remembers the last round that each member acknowledged. Also
 //! decides whether a set of members is a quorum. `heartbeat.rs` requests the rounds and sends the heartbeats.
 //!
-//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old
+//! Rounds use numbers instead of times, because the clock of a paused virtual machine stops, and old
 //! acknowledgements would look fresh afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,18 +87,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_acks_of_heartbeats_after_the_request_count() {
+    fn only_acks_after_request_count() {
         let rounds = Rounds::default();
         let earlier = rounds.begin(4);
-        let asked = rounds.request(4);
+        let requested = rounds.request(4);
         let shared = rounds.request(4);
-        assert_eq!(asked, shared);
+        assert_eq!(requested, shared);
         rounds.record_ack(2, earlier);
-        assert!(rounds.acked_members(asked).is_empty());
+        assert!(rounds.acked_members(requested).is_empty());
         rounds.record_ack(2, rounds.begin(4));
         rounds.record_ack(2, earlier);
         rounds.record_ack(3, rounds.begin(5));
-        assert_eq!(rounds.acked_members(asked), BTreeSet::from([2]));
+        assert_eq!(rounds.acked_members(requested), BTreeSet::from([2]));
     }
 
     #[test]

@@ -92,13 +92,13 @@ impl Rollback {
     pub fn message(&self, last: Option<LogId>) -> String {
         let had = self.acked_index;
         let has = self.stored_index;
-        let begin = format!(
-            "the disk of this manager was set back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
+        let prefix = format!(
+            "the disk of this manager was rolled back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
         );
         if last.is_some_and(|last| last.index >= had) {
-            format!("{begin}. It has copied the rest from the other managers")
+            format!("{prefix}. It has copied the rest from the other managers")
         } else {
-            format!("{begin}. It votes only for managers that have the rest, and copies it from them")
+            format!("{prefix}. It votes only for managers that have the rest, and copies it from them")
         }
     }
 }
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_all_that_is_known_to_be_committed_may_lead() {
+    fn leading_requires_all_committed_entries() {
         let mut known = CommitPoint::default();
         assert!(known.is_covered_by(None));
         known.observe(id(2, 90));
@@ -285,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn the_file_outlives_the_store_and_belongs_to_one_raft_id() {
+    fn file_outlives_store_and_is_bound_to_raft_id() {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("raft");
-        let past = HighWaterMark::open(&store, 2, false);
-        assert_eq!((past.vote(), past.committed()), (None, CommitPoint::default()));
-        past.store(id(3, 7), &Vote::new(4, 1)).unwrap();
+        let mark = HighWaterMark::open(&store, 2, false);
+        assert_eq!((mark.vote(), mark.committed()), (None, CommitPoint::default()));
+        mark.store(id(3, 7), &Vote::new(4, 1)).unwrap();
         let again = HighWaterMark::open(&store, 2, false);
         assert_eq!(again.vote(), Some(Vote::new(4, 1)));
         assert!(again.committed().is_covered_by(id(3, 7)) && !again.committed().is_covered_by(id(3, 6)));
@@ -306,12 +306,12 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_that_has_only_heard_of_entries_has_not_lost_them() {
+    fn observed_but_unstored_entries_are_not_lost() {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("raft");
-        let past = HighWaterMark::open(&store, 2, false);
-        past.observe(id(3, 52));
-        past.store(id(3, 49), &Vote::new(3, 1)).unwrap();
+        let mark = HighWaterMark::open(&store, 2, false);
+        mark.observe(id(3, 52));
+        mark.store(id(3, 49), &Vote::new(3, 1)).unwrap();
         let again = HighWaterMark::open(&store, 2, false);
         assert!(!again.committed().is_covered_by(id(3, 49)));
         assert_eq!(again.lost_entry(id(3, 49)), None);
@@ -319,27 +319,27 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_voted_for_before_the_others_were_asked() {
+    fn no_votes_before_peers_are_queried() {
         let directory = tempfile::tempdir().unwrap();
-        let past = HighWaterMark::open(&directory.path().join("raft"), 2, false);
-        assert!(!past.may_lead(id(9, 9)));
-        past.set_peers_queried();
-        assert!(past.may_lead(id(9, 9)));
-        assert!(past.record_rollback(id(9, 12).unwrap(), id(9, 9)));
+        let mark = HighWaterMark::open(&directory.path().join("raft"), 2, false);
+        assert!(!mark.may_lead(id(9, 9)));
+        mark.set_peers_queried();
+        assert!(mark.may_lead(id(9, 9)));
+        assert!(mark.record_rollback(id(9, 12).unwrap(), id(9, 9)));
         assert!(
-            !past.record_rollback(id(9, 10).unwrap(), id(9, 9)),
+            !mark.record_rollback(id(9, 10).unwrap(), id(9, 9)),
             "it was noted"
         );
-        assert!(!past.may_lead(id(9, 11)) && past.may_lead(id(9, 12)));
-        let noted = past.rollback().borrow().unwrap();
+        assert!(!mark.may_lead(id(9, 11)) && mark.may_lead(id(9, 12)));
+        let recorded = mark.rollback().borrow().unwrap();
         assert_eq!(
-            noted,
+            recorded,
             Rollback {
                 acked_index: 12,
                 stored_index: 9
             }
         );
-        assert!(noted.message(id(9, 11)).contains("It votes only for"));
-        assert!(noted.message(id(9, 12)).contains("It has copied the rest"));
+        assert!(recorded.message(id(9, 11)).contains("It votes only for"));
+        assert!(recorded.message(id(9, 12)).contains("It has copied the rest"));
     }
 }

@@ -62,7 +62,7 @@ impl History {
             tracing::error!(
                 had = confirmed.index,
                 has = has.map_or(0, |last| last.index),
-                "the disk of this manager was set back: it has less than it confirmed, and copies the rest from the others"
+                "the disk of this manager was rolled back: it has less than it confirmed, and copies the rest from the others"
             );
         }
     }

@@ -112,12 +112,12 @@ impl LeaderLease {
     /// so that a member that cannot win does not block the others.
     pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), local: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
-        let goes_first = if state.is_pre_voting {
+        let has_priority = if state.is_pre_voting {
             other > local
         } else {
             other.0 >= local.0
         };
-        if goes_first && !state.has_deferred {
+        if has_priority && !state.has_deferred {
             state.has_deferred = true;
             state.timer = Some(Instant::now());
         }
@@ -175,39 +175,39 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_given_up_is_heard_no_more() {
-        let hearing = LeaderLease::default();
-        let lease = Duration::from_secs(3600);
-        assert!(hearing.record_contact(2));
-        assert!(!hearing.try_release(3, lease) && !hearing.try_begin_campaign(lease));
-        assert!(hearing.record_contact(2), "the refusal changed nothing");
-        assert!(hearing.try_release(3, Duration::ZERO), "it hands over");
-        assert!(!hearing.record_contact(2) && hearing.record_contact(3));
-        assert!(hearing.try_begin_campaign(Duration::ZERO));
-        assert!(!hearing.record_contact(9), "its own term is not known yet");
-        hearing.set_campaign_term(5);
-        assert!(!hearing.record_contact(4) && hearing.record_contact(5));
-        assert_eq!(hearing.leader_within(lease), Some(5));
+    fn released_leader_is_rejected() {
+        let lease = LeaderLease::default();
+        let duration = Duration::from_secs(3600);
+        assert!(lease.record_contact(2));
+        assert!(!lease.try_release(3, duration) && !lease.try_begin_campaign(duration));
+        assert!(lease.record_contact(2), "the refusal changed nothing");
+        assert!(lease.try_release(3, Duration::ZERO), "it hands over");
+        assert!(!lease.record_contact(2) && lease.record_contact(3));
+        assert!(lease.try_begin_campaign(Duration::ZERO));
+        assert!(!lease.record_contact(9), "its own term is not known yet");
+        lease.set_campaign_term(5);
+        assert!(!lease.record_contact(4) && lease.record_contact(5));
+        assert_eq!(lease.leader_within(duration), Some(5));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn promises_outlast_a_restart() {
-        let lease = LEASE;
-        let hearing = LeaderLease::new(Some(Vote::new(5, 2)));
-        assert!(!hearing.record_contact(4), "the member has voted in term 5");
-        assert!(!hearing.try_release(6, lease), "a leader may rely on the lease");
-        tokio::time::advance(lease).await;
-        assert!(hearing.try_release(6, lease));
-        assert!(LeaderLease::new(None).try_release(1, lease));
+    async fn lease_survives_restart() {
+        let duration = LEASE;
+        let lease = LeaderLease::new(Some(Vote::new(5, 2)));
+        assert!(!lease.record_contact(4), "the member has voted in term 5");
+        assert!(!lease.try_release(6, duration), "a leader may rely on the lease");
+        tokio::time::advance(duration).await;
+        assert!(lease.try_release(6, duration));
+        assert!(LeaderLease::new(None).try_release(1, duration));
     }
 
     #[test]
-    fn of_two_that_want_to_stand_one_waits() {
-        let waits = |asks: bool, other: (Option<LogId>, u64), own: (Option<LogId>, u64)| {
-            let hearing = LeaderLease::default();
-            hearing.set_pre_voting(asks);
-            hearing.defer_to_candidate(other, own);
-            hearing.timer().is_some()
+    fn one_of_two_candidates_defers() {
+        let waits = |is_pre_voting: bool, other: (Option<LogId>, u64), own: (Option<LogId>, u64)| {
+            let lease = LeaderLease::default();
+            lease.set_pre_voting(is_pre_voting);
+            lease.defer_to_candidate(other, own);
+            lease.timer().is_some()
         };
         let log = log_id(2, 10);
         assert!(waits(false, (log, 1), (log, 2)) && waits(false, (log, 2), (log, 1)));
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn one_that_cannot_win_keeps_nobody_from_standing() {
-        let hearing = LeaderLease::default();
-        hearing.defer_to_candidate((None, 1), (None, 2));
-        let first = hearing.timer();
+    fn unelectable_candidate_does_not_block_campaigns() {
+        let lease = LeaderLease::default();
+        lease.defer_to_candidate((None, 1), (None, 2));
+        let first = lease.timer();
         assert!(first.is_some());
-        hearing.defer_to_candidate((None, 1), (None, 2));
-        assert_eq!(hearing.timer(), first);
+        lease.defer_to_candidate((None, 1), (None, 2));
+        assert_eq!(lease.timer(), first);
     }
 }

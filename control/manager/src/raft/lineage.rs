@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_who_wrote_what_was_applied_and_nothing_else() {
+    fn records_leader_of_applied_entries_only() {
         let lineage = lineage(&[0, 1, 1, 3]);
         assert_eq!(lineage.firsts().len(), 3);
         assert_eq!(lineage.at(2), Some(id(1, 2)));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_contradicts_nothing() {
+    fn evicted_history_causes_no_conflict() {
         let terms: Vec<u64> = (0..MAX_LEADERS as u64 + 10).collect();
         let lineage = lineage(&terms);
         assert_eq!(lineage.firsts().len(), MAX_LEADERS);
@@ -122,7 +122,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_difference_is_where_the_terms_differ_first(
+        fn first_difference_is_first_term_mismatch(
             common in prop::collection::vec(0u64..3, 1..8),
             own in prop::collection::vec(0u64..3, 0..8),
             theirs in prop::collection::vec(0u64..3, 0..8),

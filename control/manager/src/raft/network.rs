@@ -176,7 +176,7 @@ impl Peers {
         reply.await.ok()
     }
 
-    /// Asks a member for its clock time and, if it is the leader, for the reachable members. For `leaving`,
+    /// Queries a member for its time and, if it is the leader, for the reachable members. For `leaving`,
     /// see [`wire::HealthRequest`].
     pub async fn health(
         &self,
@@ -316,7 +316,7 @@ impl Connection {
             () = self.peers.wait_for_silence(self.target) => {}
         }
         self.peers.bulk.open.lock().remove(&key(&self.member));
-        Err(Status::deadline_exceeded("the member did not answer in time"))
+        Err(Status::deadline_exceeded("the member did not respond in time"))
     }
 
     /// Sends the entries that follow `prev`, with the vote and the commit index of `rpc`.
@@ -411,7 +411,9 @@ impl RaftNetwork<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RpcError<RaftError<u64, InstallSnapshotError>>> {
         // Never called: full_snapshot below sends snapshots as one stream.
-        Err(rpc_error(&Status::unimplemented("snapshots are sent whole")))
+        Err(rpc_error(&Status::unimplemented(
+            "snapshots are not sent in chunks",
+        )))
     }
 
     async fn full_snapshot(
@@ -494,7 +496,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_append_may_take_longer() {
+    fn timeout_grows_with_append_size() {
         assert_eq!(rpc_timeout(0), BASE_RPC_TIMEOUT);
         assert!(rpc_timeout(1 << 20) >= BASE_RPC_TIMEOUT + Duration::from_secs(16));
     }

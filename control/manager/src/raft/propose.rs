@@ -56,7 +56,7 @@ pub enum ControlError {
     )]
     NoLeader,
     /// The outcome is unknown: the command may still be applied.
-    #[error("the leader did not answer (after {0} ms): the change may still take effect")]
+    #[error("the leader did not respond (after {0} ms): the change may still take effect")]
     Timeout(u64),
     #[error("this manager is shutting down")]
     Stopped,
@@ -253,7 +253,7 @@ impl Proposer {
         let is_behind = high_water_mark.peers_queried() && !committed.is_covered_by(last);
         (is_behind && self.group.leaderless_for() > LOST_QUORUM_TIMEOUT).then(|| {
             format!(
-                "This manager hears no leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
+                "This manager has no contact with a leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
                  managers have no leader either, start the one that has the missing changes. If it will not return, run \
                  `docker swarm init --force-new-cluster` here: the missing changes are then lost.",
                 committed.index(),

@@ -64,19 +64,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_names_the_oldest_that_somebody_waits_for() {
-        let tickets = RequestIds::default();
-        let first = tickets.allocate();
-        let second = tickets.allocate();
+    fn request_id_carries_oldest_pending() {
+        let request_ids = RequestIds::default();
+        let first = request_ids.allocate();
+        let second = request_ids.allocate();
         assert_eq!((first.request_id.number, first.request_id.first_pending), (1, 1));
         assert_eq!(
             (second.request_id.number, second.request_id.first_pending),
             (2, 1)
         );
         drop(second);
-        assert_eq!(tickets.allocate().request_id.first_pending, 1);
+        assert_eq!(request_ids.allocate().request_id.first_pending, 1);
         drop(first);
-        let last = tickets.allocate().request_id;
+        let last = request_ids.allocate().request_id;
         assert_eq!((last.number, last.first_pending), (4, 4));
     }
 }

@@ -35,7 +35,7 @@ pub async fn run_rollback_detection(group: Arc<Group>) {
     );
 }
 
-/// Asks every other voter what is committed. This member grants no votes until that is done.
+/// Queries the other voters for their commits. This member grants no votes until that is done.
 async fn query_peers(group: Arc<Group>) {
     if group.history().last().is_none() {
         // A new member has no entries that it could have lost.
@@ -65,7 +65,7 @@ async fn query_peers(group: Arc<Group>) {
     halt_if_entries_lost(&group, &membership).await;
 }
 
-/// Asks a member for its newest committed entry. Returns the member's Raft id if it responded.
+/// Queries a member for its newest committed entry. Returns the member's Raft id if it responded.
 async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64> {
     let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;
     group
@@ -105,8 +105,8 @@ async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
     let is_alone = membership.voter_ids().eq([group.raft_id()]);
     if is_alone && last.is_some() && !committed.is_covered_by(last) {
         group.halt(format!(
-            "The data of this manager ends with entry {} of the swarm's log, but it had been at entry {}: its disk was set back. \
-             No other manager has the rest. To go on without it, run `docker swarm init --force-new-cluster` here.",
+            "The data of this manager ends with entry {} of the swarm's log, but it had been at entry {}: its disk was rolled back. \
+             No other manager has the rest. To continue without it, run `docker swarm init --force-new-cluster` here.",
             last.map_or(0, |last| last.index),
             committed.index(),
         )).await;
@@ -154,8 +154,8 @@ pub async fn check_node_index(proposer: &Proposer, node_id: &str, proof: &Commit
     {
         group.halt(format!(
             "Node {node_id} has worked by entry {} of the swarm's log, but the managers in reach have no more than {index}: the disk of \
-             one of them was set back. If a manager that is away has the rest, have the others leave, run \
-             `docker swarm init --force-new-cluster` there, and join them again. To go on without it, run it here.",
+             one of them was rolled back. If a manager that is away has the rest, have the others leave, run \
+             `docker swarm init --force-new-cluster` there, and join them again. To continue without it, run it here.",
             proof.index,
         )).await;
     }

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn due_after_the_interval_and_never_for_nothing() {
+    fn due_after_interval_and_only_with_new_entries() {
         assert!(!is_due(0, 0, 0));
         assert!(!is_due(9, 0, 10));
         assert!(is_due(10, 0, 10));

@@ -410,7 +410,7 @@ mod tests {
     use crate::raft::batch::pack;
 
     #[tokio::test]
-    async fn an_entry_is_hashed_as_a_whole_and_a_repeated_command_keeps_its_first_answer() {
+    async fn entry_is_hashed_once_and_duplicate_command_keeps_first_response() {
         let directory = tempfile::tempdir().unwrap();
         let sealer = Sealer::open(&directory.path().join("key"), "swarm", "node", None).unwrap();
         let path = directory.path().join("snapshot");

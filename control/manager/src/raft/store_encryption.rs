@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_opens_only_at_its_place() {
+    fn record_is_bound_to_its_position() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("raft.key");
         let sealer = Sealer::open(&path, "swarm", "node", None).unwrap();
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_file_opens_with_its_key_alone_and_keeps_the_data_keys() {
+    fn locked_file_needs_its_key_and_keeps_data_keys() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("raft.key");
         let sealed = Sealer::open(&path, "swarm", "node", None)
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_byte_is_noticed() {
+    fn detects_every_flipped_byte() {
         let directory = tempfile::tempdir().unwrap();
         let sealer = Sealer::open(&directory.path().join("raft.key"), "swarm", "node", None).unwrap();
         let sealed = sealer.seal("log", 7, 3, b"secret").unwrap();

@@ -96,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_counts_only_until_the_manager_is_back_or_listed_elsewhere() {
-        let moves = AddressOverrides::default();
-        moves.record("n1", "a:1", "b:1");
-        assert_eq!(moves.resolve("n1", "a:1"), "b:1");
-        assert_eq!(moves.resolve("n1", "c:1"), "c:1");
-        assert_eq!(moves.resolve("n2", "a:1"), "a:1");
-        moves.record("n1", "a:1", "a:1");
-        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
-        moves.record("n1", "a:1", "b:1");
-        moves.retain(|_, listed| listed != "a:1");
-        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
+    fn override_ends_when_manager_returns_or_is_relisted() {
+        let overrides = AddressOverrides::default();
+        overrides.record("n1", "a:1", "b:1");
+        assert_eq!(overrides.resolve("n1", "a:1"), "b:1");
+        assert_eq!(overrides.resolve("n1", "c:1"), "c:1");
+        assert_eq!(overrides.resolve("n2", "a:1"), "a:1");
+        overrides.record("n1", "a:1", "a:1");
+        assert_eq!(overrides.resolve("n1", "a:1"), "a:1");
+        overrides.record("n1", "a:1", "b:1");
+        overrides.retain(|_, listed| listed != "a:1");
+        assert_eq!(overrides.resolve("n1", "a:1"), "a:1");
     }
 }

@@ -186,10 +186,10 @@ mod tests {
             &self,
             request: Request<Streaming<TunnelChunk>>,
         ) -> Result<Response<Self::OpenStream>, Status> {
-            let (sender, answers) = mpsc::channel(CHUNK_QUEUE_SIZE);
+            let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
             let line = join_streams(Side::Server, request.into_inner(), sender);
             assert!(self.0.send(line).await.is_ok());
-            Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
+            Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
         }
     }
 
@@ -197,10 +197,10 @@ mod tests {
     async fn pair(address: &str, called: &mut mpsc::Receiver<ByteStream>) -> (ByteStream, ByteStream) {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let mut client = ReverseTunnelClient::new(endpoint.connect_lazy());
-        let (sender, pieces) = mpsc::channel(CHUNK_QUEUE_SIZE);
-        let answers = client.open(ReceiverStream::new(pieces)).await.unwrap();
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        let responses = client.open(ReceiverStream::new(chunks)).await.unwrap();
         (
-            join_streams(Side::Client, answers.into_inner(), sender),
+            join_streams(Side::Client, responses.into_inner(), sender),
             called.recv().await.unwrap(),
         )
     }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[skep_sim_kernel::test]
-    async fn all_arrives_from_an_end_that_is_gone() {
+    async fn data_arrives_after_sender_is_dropped() {
         let (address, mut called) = serve().await;
         let sent = vec![7; 300_000];
         for round in 0..50 {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[skep_sim_kernel::test]
-    async fn an_end_that_breaks_off_is_an_error_at_the_other() {
+    async fn aborted_stream_is_an_error_for_peer() {
         let (address, mut called) = serve().await;
         for is_caller_left in [true, false] {
             let (mut left, mut gone) = pair(&address, &mut called).await;

@@ -58,7 +58,7 @@ enum DialError {
         name: String,
         source: rustls::pki_types::InvalidDnsNameError,
     },
-    #[error("{address} did not answer in time")]
+    #[error("{address} did not respond in time")]
     Timeout { address: String },
     #[error("{address} is not a manager of this swarm, as far as this node knows")]
     Manager { address: String, source: Denied },
@@ -304,7 +304,7 @@ pub async fn call_with_timeout<Q, A, F: Future<Output = Result<tonic::Response<A
 ) -> Result<A, tonic::Status> {
     match tokio::time::timeout(deadline, call(request_with_timeout(request, deadline))).await {
         Ok(response) => response.map(tonic::Response::into_inner),
-        Err(_) => Err(tonic::Status::deadline_exceeded("it did not answer in time")),
+        Err(_) => Err(tonic::Status::deadline_exceeded("it did not respond in time")),
     }
 }
 

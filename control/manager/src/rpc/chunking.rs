@@ -80,12 +80,15 @@ mod tests {
         })
     }
 
-    fn receive(words: Vec<ManagerMessage>) -> Result<Vec<ManagerMessage>, ChunkError> {
-        let mut pieces = Reassembler::default();
-        let received = words.into_iter().filter_map(|word| {
-            let bytes = ManagerToNode { message: Some(word) }.encode_to_vec();
+    fn receive(messages: Vec<ManagerMessage>) -> Result<Vec<ManagerMessage>, ChunkError> {
+        let mut reassembler = Reassembler::default();
+        let received = messages.into_iter().filter_map(|message| {
+            let bytes = ManagerToNode {
+                message: Some(message),
+            }
+            .encode_to_vec();
             assert!(bytes.len() < MAX_CHUNK_SIZE + 16);
-            pieces
+            reassembler
                 .push(ManagerToNode::decode(&bytes[..]).unwrap())
                 .transpose()
         });
@@ -93,22 +96,22 @@ mod tests {
     }
 
     #[test]
-    fn words_of_all_sizes_arrive_in_small_messages() {
+    fn messages_of_all_sizes_round_trip_in_chunks() {
         let sizes =
             (MAX_CHUNK_SIZE - 16..=MAX_CHUNK_SIZE).chain(2 * MAX_CHUNK_SIZE - 16..=2 * MAX_CHUNK_SIZE);
-        let words: Vec<_> = sizes.map(content).collect();
-        assert!(receive(words.iter().cloned().flat_map(split).collect()).unwrap() == words);
+        let messages: Vec<_> = sizes.map(content).collect();
+        assert!(receive(messages.iter().cloned().flat_map(split).collect()).unwrap() == messages);
     }
 
     #[test]
-    fn a_whole_word_may_pass_the_pieces_of_another() {
-        let mut words = split(content(3 * MAX_CHUNK_SIZE));
-        words.insert(1, content(1));
-        assert!(receive(words).unwrap() == [content(1), content(3 * MAX_CHUNK_SIZE)]);
+    fn small_message_may_interleave_with_chunks() {
+        let mut messages = split(content(3 * MAX_CHUNK_SIZE));
+        messages.insert(1, content(1));
+        assert!(receive(messages).unwrap() == [content(1), content(3 * MAX_CHUNK_SIZE)]);
     }
 
     #[test]
-    fn pieces_cannot_fill_the_memory_of_a_node() {
+    fn reassembly_size_is_limited() {
         assert!(matches!(
             receive(split(content(MAX_MESSAGE_SIZE))),
             Err(ChunkError::TooLarge)

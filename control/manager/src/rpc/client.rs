@@ -36,7 +36,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// Capacity of the queue of messages to the manager. The sender waits when it is full.
 const SEND_QUEUE_SIZE: usize = 64;
-/// Max redirects to follow in one pass over the managers. After that, the client goes on with the next
+/// Max redirects to follow in one pass over the managers. After that, the client continues with the next
 /// manager in its list.
 const MAX_REDIRECTS: usize = 3;
 
@@ -347,8 +347,8 @@ impl SessionClient {
         // Heartbeats run in their own task, because this loop blocks while the agent handles an event.
         let period = watch::Sender::new(heartbeat);
         let clock = self.managers.credentials.clock.clone();
-        let beats = send_heartbeats(outgoing.clone(), period.subscribe(), clock);
-        let _beating = AbortOnDropHandle::new(tokio::spawn(beats));
+        let heartbeats = send_heartbeats(outgoing.clone(), period.subscribe(), clock);
+        let _heartbeat_task = AbortOnDropHandle::new(tokio::spawn(heartbeats));
         let mut chunks = Reassembler::default();
         let reason = loop {
             tokio::select! {
@@ -453,9 +453,9 @@ async fn send_heartbeats(
             () = tokio::time::sleep(interval.mul_f64(rand::random_range(0.9..1.0))) => {}
             Ok(()) = period.changed() => {}
         }
-        let beat = NodeHeartbeat { now: clock.now() };
+        let heartbeat = NodeHeartbeat { now: clock.now() };
         if outgoing
-            .send(wrap_message(AgentMessage::Heartbeat(beat)))
+            .send(wrap_message(AgentMessage::Heartbeat(heartbeat)))
             .await
             .is_err()
         {

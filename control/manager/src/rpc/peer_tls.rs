@@ -102,12 +102,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_two_named_nodes_with_their_keys_meet() {
+    async fn handshake_requires_expected_nodes_and_keys() {
         let authority = Authority::generate().unwrap();
         let foreign = Authority::generate().unwrap();
         let ((source, as_source), (target, as_target)) =
             (worker(&authority, "one"), worker(&authority, "two"));
-        let meet = async |source: &Identity, target: &Identity| {
+        let handshake = async |source: &Identity, target: &Identity| {
             let (near, far) = tokio::io::duplex(1 << 16);
             let (connected, accepted) = tokio::join!(
                 connect_peer(Box::new(near), source, &as_target),
@@ -115,13 +115,13 @@ mod tests {
             );
             (connected.is_ok(), accepted.is_ok())
         };
-        assert_eq!(meet(&source, &target).await, (true, true));
+        assert_eq!(handshake(&source, &target).await, (true, true));
         // Another node, the same node with a key that was replaced, and a node of another swarm.
         for (signer, name) in [(&authority, "three"), (&authority, "one"), (&foreign, "one")] {
-            assert!(!meet(&worker(signer, name).0, &target).await.1, "{name}");
+            assert!(!handshake(&worker(signer, name).0, &target).await.1, "{name}");
         }
         for (signer, name) in [(&authority, "three"), (&authority, "two"), (&foreign, "two")] {
-            assert!(!meet(&source, &worker(signer, name).0).await.0, "{name}");
+            assert!(!handshake(&source, &worker(signer, name).0).await.0, "{name}");
         }
         let (near, far) = tokio::io::duplex(1 << 16);
         let anonymous = TlsConnector::from(Arc::new(tls::pinned_config(&authority.root_pem).unwrap()));

@@ -117,22 +117,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_node_that_was_asked_answers_and_only_once() {
+    async fn only_requested_node_may_respond_once() {
         let inbox = Arc::new(PendingStreams::default());
-        let place = inbox.register("n1");
-        let id = place.id().to_string();
+        let waiter = inbox.register("n1");
+        let id = waiter.id().to_string();
         assert!(inbox.take(&id, "n2").is_none());
         let sender = inbox.take(&id, "n1").unwrap();
         assert!(inbox.take(&id, "n1").is_none());
         sender.send("a log").unwrap();
-        assert_eq!(place.wait().await, Some("a log"));
+        assert_eq!(waiter.wait().await, Some("a log"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_order_waits_while_its_node_answers_others_but_not_for_a_silent_node() {
+    async fn request_waits_for_busy_node_but_not_silent_node() {
         let inbox = Arc::new(PendingStreams::default());
-        let places: Vec<_> = (0..10).map(|_| inbox.register("slow")).collect();
-        let ids: Vec<String> = places.iter().map(|place| place.id().to_string()).collect();
+        let waiters: Vec<_> = (0..10).map(|_| inbox.register("slow")).collect();
+        let ids: Vec<String> = waiters.iter().map(|waiter| waiter.id().to_string()).collect();
         let silent = inbox.register("dead");
         let node = async {
             for id in &ids {
@@ -140,18 +140,18 @@ mod tests {
                 inbox.take(id, "slow").unwrap().send(()).unwrap();
             }
         };
-        let answers = futures_util::future::join_all(places.into_iter().map(Pending::wait));
+        let responses = futures_util::future::join_all(waiters.into_iter().map(Pending::wait));
         let silent = tokio::time::timeout(SILENCE_TIMEOUT * 2, silent.wait());
-        let (answers, silent, ()) = tokio::join!(answers, silent, node);
-        assert_eq!((answers, silent), (vec![Some(()); 10], Ok(None)));
+        let (responses, silent, ()) = tokio::join!(responses, silent, node);
+        assert_eq!((responses, silent), (vec![Some(()); 10], Ok(None)));
     }
 
     #[test]
-    fn who_waits_no_more_is_not_sent_to() {
+    fn dropped_waiter_is_unregistered() {
         let inbox = Arc::new(PendingStreams::<()>::default());
-        let place = inbox.register("n1");
-        let id = place.id().to_string();
-        drop(place);
+        let waiter = inbox.register("n1");
+        let id = waiter.id().to_string();
+        drop(waiter);
         assert!(inbox.take(&id, "n1").is_none());
     }
 }

@@ -115,10 +115,12 @@ mod tests {
 
     /// Handles the messages as a node does. Returns how many contents arrived separately from the
     /// assignments.
-    fn receive(contents: &mut ContentCache, words: Vec<ManagerMessage>) -> usize {
-        let apart = words.len() - 1;
-        for word in words {
-            let message = ManagerToNode { message: Some(word) };
+    fn receive(contents: &mut ContentCache, messages: Vec<ManagerMessage>) -> usize {
+        let content_messages = messages.len() - 1;
+        for payload in messages {
+            let message = ManagerToNode {
+                message: Some(payload),
+            };
             assert!(message.encoded_len() < MAX_MESSAGE_SIZE);
             match message.message {
                 Some(ManagerMessage::Content(item)) => contents.add(item),
@@ -135,11 +137,11 @@ mod tests {
                 _ => unreachable!(),
             }
         }
-        apart
+        content_messages
     }
 
     #[test]
-    fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
+    fn large_set_arrives_and_new_leader_sends_only_missing_contents() {
         let mut contents = ContentCache::default();
         let held = contents.cached_keys();
         assert_eq!(
@@ -157,13 +159,13 @@ mod tests {
         );
         assert_eq!(contents.cached_keys().keys.len(), 72);
         // What the node had when the session began may be gone by now.
-        let words = split(assignments_message(Some(&second), &configs(4..6)), &held);
-        assert_eq!(receive(&mut contents, words), 1);
+        let messages = split(assignments_message(Some(&second), &configs(4..6)), &held);
+        assert_eq!(receive(&mut contents, messages), 1);
         assert_eq!(contents.cached_keys().keys, ["config/c4", "config/c5"]);
     }
 
     #[test]
-    fn a_set_without_one_of_its_contents_is_refused() {
+    fn set_with_missing_content_is_refused() {
         let last = split(
             assignments_message(None, &configs(0..1)),
             &CachedContents::default(),

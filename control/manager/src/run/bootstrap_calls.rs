@@ -2,7 +2,7 @@
 //! fingerprint". The other steps of a join are in `join.rs`.
 //!
 //! The node fetches the root certificate from an unverified server, and checks that certificate against the
-//! join token. Only then does the node send the token and ask for its own certificate. For that call, TLS
+//! join token. Only then does the node send the token and request its own certificate. For that call, TLS
 //! trusts only this root.
 
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
         // The server speaks gRPC, but lacks Skep's CA service.
         Err(status) if status.code() == Code::Unimplemented => {
             return Err(JoinError::Refused(format!(
-                "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/guides/migrate-from-swarm.md says how to move a swarm"
+                "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/guides/migrate-from-swarm.md explains how to move a swarm"
             )));
         }
         Err(status) => return Err(unreachable(address, &describe_status(&status))),

@@ -27,7 +27,7 @@ pub enum RunError {
     },
     #[error(
         "{path} was written by an incompatible build of Skep. Nothing was changed. To keep this node in its swarm, install that build \
-         again. docs/guides/upgrade.md says how to move to this build"
+         again. docs/guides/upgrade.md explains how to move to this build"
     )]
     Incompatible { path: PathBuf },
     #[error(
@@ -47,7 +47,7 @@ pub enum RunError {
     #[error(transparent)]
     Backup(#[from] skep_orchestrator::backup::BackupError),
     #[error(
-        "a manager of this swarm still runs at {address}, and a restore would make a second swarm of the same nodes. If that manager \
+        "a manager of this swarm still runs at {address}, and a restore would create a second swarm of the same nodes. If that manager \
          has no leader, run `docker swarm init --force-new-cluster` there: its data is newer. To go back to the backup, run \
          `docker swarm leave --force` on all managers first"
     )]
@@ -60,7 +60,7 @@ pub enum RunError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    #[error("the certificate that was just made is not a node certificate")]
+    #[error("the certificate that was just issued is not a node certificate")]
     Certificate,
     #[error(transparent)]
     Group(#[from] GroupError),

@@ -39,7 +39,7 @@ pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
 }
 
 pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
-    Ok(disk::create_dir_all(path).on_file("make the directory", path)?)
+    Ok(disk::create_dir_all(path).on_file("create the directory", path)?)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -140,26 +140,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flipped_bit_changes_no_fact() {
+    fn flipped_bit_never_alters_member_info() {
         let directory = tempfile::tempdir().unwrap();
-        let facts = MemberInfo {
+        let member_info = MemberInfo {
             raft_id: 2,
             listen: "0.0.0.0:2377".parse().unwrap(),
             advertise: "10.0.0.1:2377".to_string(),
             managers: vec!["10.0.0.2:2377".to_string()],
         };
-        store_member_info(directory.path(), &facts).unwrap();
-        assert_eq!(load_member_info(directory.path()).unwrap(), Some(facts.clone()));
+        store_member_info(directory.path(), &member_info).unwrap();
+        assert_eq!(
+            load_member_info(directory.path()).unwrap(),
+            Some(member_info.clone())
+        );
         let path = directory.path().join(NODE_FILE);
-        let whole = std::fs::read(&path).unwrap();
-        for bit in 0..whole.len() * 8 {
-            let mut flipped = whole.clone();
+        let intact = std::fs::read(&path).unwrap();
+        for bit in 0..intact.len() * 8 {
+            let mut flipped = intact.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, &flipped).unwrap();
             assert!(check_format(directory.path()).is_ok(), "bit {bit}");
             // A space may turn into another whitespace character.
             assert!(
-                !matches!(load_member_info(directory.path()), Ok(found) if found != Some(facts.clone())),
+                !matches!(load_member_info(directory.path()), Ok(found) if found != Some(member_info.clone())),
                 "bit {bit}"
             );
         }

@@ -129,7 +129,7 @@ fn without_address(managers: &Managers, excluded: &str) -> Managers {
     others
 }
 
-/// Tells the managers that this node aborts its join. If they miss this, they clean up later.
+/// Notifies the managers that this node aborts its join. If they miss this, they clean up later.
 async fn abort_join(identity: &Identity, managers: Managers, clock: Clock) {
     let client = NodeClient::new(Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
@@ -138,7 +138,7 @@ async fn abort_join(identity: &Identity, managers: Managers, clock: Clock) {
         clock,
     });
     if let Err(error) = client.leave_within(ABORT_NOTIFY_TIMEOUT).await {
-        tracing::warn!(error = %chain(&error), "tell the managers that the join failed");
+        tracing::warn!(error = %chain(&error), "notify the managers that the join failed");
     }
 }
 

@@ -197,7 +197,7 @@ async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
 }
 
 #[skep_sim_kernel::test]
-async fn a_single_manager_works_and_comes_back_from_disk() {
+async fn single_manager_restarts_from_disk() {
     let node = first_manager().await;
     let cluster = node.cluster();
     assert_eq!(
@@ -214,8 +214,8 @@ async fn a_single_manager_works_and_comes_back_from_disk() {
     let again = init(node.directory.path(), node.listen, "127.0.0.1:1", init_again()).await;
     assert!(matches!(again, Err(RunError::AlreadyMember)));
     node.running.stop().await;
-    let (facts, identity) = load(node.directory.path(), None).unwrap().unwrap();
-    let running = start_again(facts.manager_config(node.directory.path(), identity, None))
+    let (member_info, identity) = load(node.directory.path(), None).unwrap().unwrap();
+    let running = start_again(member_info.manager_config(node.directory.path(), identity, None))
         .await
         .unwrap();
     running.manager.barrier().await.unwrap();
@@ -281,30 +281,30 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_leader_that_stops_hands_over_and_no_write_fails() {
+async fn stopping_leader_transfers_without_failed_writes() {
     let [one, two, three] = three_managers().await;
     let term = one.term();
     let stopping = tokio::spawn(one.running.stop());
-    let mut longest = Duration::ZERO;
+    let mut max_latency = Duration::ZERO;
     let mut number = 0;
     while !stopping.is_finished() || number < 100 {
         let start = Instant::now();
         let writer = if number % 2 == 0 { &two } else { &three };
         writer.write(&format!("n{number}")).await.unwrap();
-        longest = longest.max(start.elapsed());
+        max_latency = max_latency.max(start.elapsed());
         number += 1;
     }
-    println!("{number} writes, the longest {longest:?}");
+    println!("{number} writes, the longest {max_latency:?}");
     assert_eq!(two.term(), term + 1, "one election, which was won at once");
     stop_all([two, three]).await;
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
+async fn partitioned_manager_does_not_depose_leader() {
     let [one, two, three] = three_managers().await;
     let term = one.term();
     three.running.cut_off(true);
-    until("it hears no leader", || {
+    until("it has no leader", || {
         three.running.manager.leader().borrow().is_none()
     })
     .await;
@@ -322,7 +322,7 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_leader_that_was_cut_off_returns_as_follower() {
+async fn partitioned_leader_returns_as_follower() {
     let [one, two, three] = three_managers().await;
     let reads = (0..100).map(|_| one.running.proposer.read_index_local());
     for index in futures_util::future::join_all(reads).await {
@@ -361,10 +361,10 @@ async fn all_restart_from_disk() {
     };
     let mut again = Vec::new();
     for (directory, raft_id) in &kept {
-        let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-        assert_eq!(facts.raft_id, *raft_id);
+        let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
+        assert_eq!(member_info.raft_id, *raft_id);
         again.push(
-            start(facts.manager_config(directory.path(), identity, None))
+            start(member_info.manager_config(directory.path(), identity, None))
                 .await
                 .unwrap(),
         );
@@ -407,8 +407,8 @@ async fn tokens_and_fingerprints_are_checked() {
         (joined.identity.role, joined.identity.cluster_id.as_str()),
         (Role::Worker, cluster.id.as_str())
     );
-    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-    assert_eq!((facts.raft_id, identity), (0, joined.identity));
+    let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
+    assert_eq!((member_info.raft_id, identity), (0, joined.identity));
     stop_all([node]).await;
 }
 
@@ -538,7 +538,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
 async fn start_again(config: ManagerConfig) -> Result<RunningManager, RunError> {
     loop {
         match start(config.clone()).await {
-            // A request that is under way holds the store for a moment.
+            // An in-flight request holds the store for a moment.
             Err(RunError::Group(GroupError::Log(LogError::Open {
                 source: redb::DatabaseError::DatabaseAlreadyOpen,
                 ..

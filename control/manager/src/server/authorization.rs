@@ -53,7 +53,7 @@ fn with_response_timeout<E>(
         return Box::pin(response);
     }
     Box::pin(async {
-        let timed_out = |_| Ok(Status::deadline_exceeded("the answer took too long").into_http());
+        let timed_out = |_| Ok(Status::deadline_exceeded("the response timed out").into_http());
         tokio::time::timeout(RESPONSE_TIMEOUT, response)
             .await
             .unwrap_or_else(timed_out)
@@ -147,7 +147,7 @@ impl Authorizer {
         })
     }
 
-    /// Checks that the certificate's holder currently has `access`.
+    /// Checks that the certificate's subject currently has `access`.
     pub(super) fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
         if !self.belongs_to_swarm(claims) {
             return Err(Denied::Removed);
@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_snapshot_may_take_long() {
+    async fn only_snapshots_are_exempt_from_response_timeout() {
         for (path, _) in METHODS {
             let slow = async {
                 tokio::time::sleep(10 * RESPONSE_TIMEOUT).await;

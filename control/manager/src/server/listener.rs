@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     #[skep_sim_kernel::test]
-    async fn a_port_that_is_released_late_is_bound() {
+    async fn bind_retries_until_port_is_released() {
         let address = skep_sim::free_address();
         let former = bind(address).await.unwrap();
         let (bound, ()) = tokio::join!(bind(address), async {

@@ -42,7 +42,7 @@ impl Logs for ServerState {
         let node_id = caller(&request)?.node_id;
         let mut chunks = request.into_inner();
         let first = first_message(&mut chunks, "a log begins with its order").await?;
-        let not_found = || Status::not_found("nobody waits for this log");
+        let not_found = || Status::not_found("this log was not requested");
         let waiting = self
             .node_requests
             .logs
@@ -74,7 +74,7 @@ async fn forward_log(
             Ok(Some(chunk)) if !chunk.failure.is_empty() => Err(LogError::Unreadable(chunk.failure)),
             Ok(Some(chunk)) => Ok(chunk.data),
             Err(status) => {
-                tracing::debug!(node_id, error = status.message(), "a log broke off");
+                tracing::debug!(node_id, error = status.message(), "a log stream was interrupted");
                 Err(LogError::Disconnected(node_id.to_string()))
             }
         };

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_calls_of_a_node_share_one_rate() {
+    async fn calls_of_a_node_share_one_rate_limit() {
         let budget = Arc::new(Budget::default());
         let start = Instant::now();
         for (class, seconds) in [(Class::Session, 0), (Class::Session, 7), (Class::Transfer, 7)] {

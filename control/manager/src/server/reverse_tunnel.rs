@@ -50,7 +50,7 @@ impl ReverseTunnel for ServerState {
         let node_id = caller(&request)?.node_id;
         let mut chunks = request.into_inner();
         let first = first_message(&mut chunks, "a connection begins with its order").await?;
-        let not_found = || Status::not_found("nobody waits for this connection");
+        let not_found = || Status::not_found("this connection was not requested");
         let waiting = self
             .node_requests
             .tunnels

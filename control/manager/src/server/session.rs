@@ -1,4 +1,4 @@
-//! Opens a node's session on the leader, or tells the node which manager leads. Refuses a node whose version
+//! Opens a node's session on the leader, or redirects the node to the leader. Refuses a node whose version
 //! of Skep is too old for the swarm. `leader/dispatcher.rs` handles the heartbeats, and
 //! `leader/dispatcher/feed.rs` sends the assignments.
 

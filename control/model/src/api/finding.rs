@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Severity {
     /// The node works, but slower or less safely than it could.
     Warning,
-    /// Something that users asked for does not work.
+    /// Something that users requested does not work.
     Error,
 }
 

@@ -70,7 +70,7 @@ fn validate_address(state: &ClusterState, spec: &FloatingIpSpec) -> Result<IpNet
         .find(|(s, _)| s.contains(&address))
     {
         return Err(invalid(format!(
-            "{address} lies in {subnet}, a subnet of network {name}: clients could not reach it"
+            "{address} is in {subnet}, a subnet of network {name}: clients could not reach it"
         )));
     }
     Ok(net)

@@ -48,7 +48,7 @@ pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &str) -> Result<(
     let tokens = valid_tokens(state, at)?;
     let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
         return Err(failed_precondition(
-            "the join token has expired or was used up: make another one with skep swarm token",
+            "the join token has expired or was used up: create a new one with skep swarm token",
         ));
     };
     if let Some(left) = &mut token.uses_left {

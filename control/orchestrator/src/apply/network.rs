@@ -69,7 +69,7 @@ pub fn isolate(state: &mut ClusterState, at: ApplyContext, c: &IsolateNetwork) -
     Ok(Applied::default())
 }
 
-/// Returns the VNI that the spec asks for, or else allocates the next free VNI.
+/// Returns the VNI that the spec requests, or else allocates the next free VNI.
 fn allocate_vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Rejection> {
     if let Some(vni) = requested_vni(spec)? {
         return match state.networks.by(By::Vni, &vni.to_string()).next() {

@@ -71,7 +71,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> 
     Ok(Applied::default())
 }
 
-/// Replaces or revokes content, and updates the services if the command asks for it.
+/// Replaces or revokes content, and updates the services if the command requests it.
 pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateContent) -> ApplyResult {
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);

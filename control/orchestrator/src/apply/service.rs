@@ -261,15 +261,15 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, service_id: &s
     let scope = address_of(spec).unwrap_or(None);
     for service in state.services.values().filter(|s| s.id != service_id) {
         let has_other_scope = scope_of(service) != scope;
-        for theirs in &service.ports {
-            let same = requested.get(&(theirs.protocol, theirs.published_port));
-            let clash = same.filter(|p| match (p.publish_mode(), theirs.publish_mode()) {
+        for existing in &service.ports {
+            let same = requested.get(&(existing.protocol, existing.published_port));
+            let clash = same.filter(|p| match (p.publish_mode(), existing.publish_mode()) {
                 (PublishMode::Host, PublishMode::Host) => false,
                 (PublishMode::Ingress, PublishMode::Ingress) => !has_other_scope,
                 _ => true,
             });
             let Some(port) = clash else { continue };
-            let how = match theirs.publish_mode() {
+            let how = match existing.publish_mode() {
                 PublishMode::Ingress => "an ingress",
                 PublishMode::Host => "a host-published",
             };

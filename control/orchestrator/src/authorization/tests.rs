@@ -63,7 +63,7 @@ fn admit(state: &ClusterState, names: &CertClaims, access: Access) -> Result<(),
 }
 
 #[test]
-fn a_manager_is_one_by_the_state() {
+fn manager_access_requires_matching_raft_id() {
     let state = state([node("n", 4, Role::Manager)]);
     let as_member = |names: CertClaims| admit(&state, &names, Access::Member);
     assert_eq!(as_member(names("n", 4, (2, 50), NOW)), Ok(()));
@@ -75,7 +75,7 @@ fn a_manager_is_one_by_the_state() {
 }
 
 #[test]
-fn one_that_lags_behind_believes_newer_managers_while_their_certificates_last() {
+fn lagging_manager_admits_newer_managers_until_expiry() {
     let state = state([node("promoted", 0, Role::Worker)]);
     for id in ["new", "promoted"] {
         let names = |not_after| names(id, 9, (2, 101), not_after);
@@ -94,8 +94,8 @@ fn one_that_lags_behind_believes_newer_managers_while_their_certificates_last() 
 }
 
 #[test]
-fn a_new_manager_goes_by_what_it_was_told() {
-    let told = Roster {
+fn new_manager_uses_initial_roster() {
+    let roster = Roster {
         at: at((2, 100)),
         managers: vec![ManagerId {
             node_id: "leader".into(),
@@ -104,7 +104,7 @@ fn a_new_manager_goes_by_what_it_was_told() {
     };
     let view = View {
         state: &ClusterState::default(),
-        initial_roster: &told,
+        initial_roster: &roster,
         is_member: false,
         now: NOW,
     };
@@ -117,7 +117,7 @@ fn a_new_manager_goes_by_what_it_was_told() {
 }
 
 #[test]
-fn who_is_on_the_way_out_is_a_manager_until_it_is_out_of_raft() {
+fn departing_manager_is_admitted_until_removed_from_raft() {
     let mut leaver = node("leaver", 4, Role::Manager);
     leaver.has_left = true;
     let state = state([leaver, node("demoted", 5, Role::Worker)]);
@@ -140,7 +140,7 @@ fn who_is_on_the_way_out_is_a_manager_until_it_is_out_of_raft() {
 }
 
 #[test]
-fn the_last_certificate_counts_after_its_end() {
+fn latest_certificate_is_accepted_after_expiry() {
     let state = state([node("n", 4, Role::Manager)]);
     let with_key = |key: &[u8], not_after| CertClaims {
         key: key.to_vec(),
@@ -165,14 +165,14 @@ fn the_last_certificate_counts_after_its_end() {
 }
 
 #[test]
-fn a_reason_names_dates() {
+fn denial_message_includes_dates() {
     let ended = Denied::Expired {
         not_after: 0,
         now: 86_400,
     };
     assert_eq!(
         ended.to_string(),
-        "the node's certificate ended on 1970-01-01T00:00:00Z and it is 1970-01-02T00:00:00Z by the clock here: \
+        "the node's certificate expired on 1970-01-01T00:00:00Z and it is 1970-01-02T00:00:00Z by the clock here: \
          correct the wrong clock"
     );
 }
@@ -180,7 +180,7 @@ fn a_reason_names_dates() {
 proptest! {
     /// An outdated certificate never gives its holder more access than the state allows.
     #[test]
-    fn the_state_decides(raft_id in 0u64..4, claimed in 0u64..4, is_worker: bool, has_left: bool, index in 0u64..=100, generation in 0u64..=2) {
+    fn state_overrides_certificate_claims(raft_id in 0u64..4, claimed in 0u64..4, is_worker: bool, has_left: bool, index in 0u64..=100, generation in 0u64..=2) {
         let role = if is_worker { Role::Worker } else { Role::Manager };
         let mut record = node("n", raft_id, role);
         record.has_left = has_left;

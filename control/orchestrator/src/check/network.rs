@@ -22,7 +22,7 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
     }
     if spec.ingress && spec.internal {
         return Err(invalid(
-            "ingress network cannot be internal: tasks answer clients through it",
+            "ingress network cannot be internal: tasks reply to clients through it",
         ));
     }
     if spec.is_node_local() {

@@ -56,7 +56,7 @@ proptest! {
 
     /// A schedule is due at exactly the minutes that match its fields.
     #[test]
-    fn a_schedule_is_what_a_walk_finds(
+    fn schedule_matches_brute_force_search(
         (minute, minutes) in field(0, 59),
         (hour, hours) in field(0, 23),
         (day, days) in field(1, 31),
@@ -98,7 +98,7 @@ proptest! {
 }
 
 #[test]
-fn a_night_job_runs_once_on_the_days_when_clocks_change() {
+fn nightly_job_runs_once_across_dst_changes() {
     let nights = |schedule: &str, from: &str, until: &str| times(schedule, "Europe/Berlin", from, until);
     // Clocks jump from 02:00 to 03:00, so the 02:30 job runs at 03:00.
     let spring = nights("30 2 * * *", "2027-03-27T12:00:00Z", "2027-03-29T12:00:00Z");
@@ -131,7 +131,7 @@ fn schedules_of_swarm_cronjob_are_read() {
 }
 
 #[test]
-fn a_long_rest_is_looked_through_quickly() {
+fn due_times_are_computed_quickly_after_long_gap() {
     let schedule = Schedule::parse("* * * * * *", "").unwrap();
     let since = at("2020-01-01T00:00:00Z");
     let now = at("2027-01-01T00:00:00Z") + 5;
@@ -146,7 +146,7 @@ fn a_long_rest_is_looked_through_quickly() {
 }
 
 #[test]
-fn what_is_wrong_with_labels_is_said() {
+fn invalid_labels_are_reported() {
     let output = |pairs: &[(&str, &str)]| {
         let pairs = pairs
             .iter()
@@ -174,7 +174,7 @@ fn what_is_wrong_with_labels_is_said() {
 }
 
 #[test]
-fn swarm_cronjob_is_known_by_its_image() {
+fn detects_swarm_cronjob_by_image() {
     let is = |image: &str, replicas| {
         let mut spec = ServiceSpec::default();
         spec.task.container.image = image.to_string();

@@ -47,7 +47,7 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
         let from = state.name_of_node(&volume_move.from);
         let to = state.name_of_node(&volume_move.to);
         let text = format!(
-            "{from} has kept {name}. That data may have writes that the copy on {to} lacked when it took over"
+            "{from} has kept {name}. That data may have writes that the standby on {to} lacked when it took over"
         );
         let remedy =
             format!("save what you need, then: skep volume rm {name}. To keep it: skep volume forget {name}");
@@ -73,18 +73,21 @@ fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timesta
     let text = match group.best_standby(state) {
         None if others().any(|node| group.allows(state, node)) => return None,
         None if others().next().is_some() => {
-            format!("{subject} has no copy, because the label {NODES} allows no other ready node")
+            format!("{subject} has no standby, because the label {NODES} allows no other ready node")
         }
-        None => format!("{subject} has no copy, because no other node is ready"),
+        None => format!("{subject} has no standby, because no other node is ready"),
         // Report an initial sync only if it has stalled, because it may take hours.
         Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE_PERIOD => {
-            format!("{subject} has no copy yet: {}", stall_reason(state, replication)?)
+            format!(
+                "{subject} has no standby yet: {}",
+                stall_reason(state, replication)?
+            )
         }
         Some(replication) if replication.is_complete() && is_too_old(replication, now) => {
             let reason = stall_reason(state, replication)
                 .unwrap_or_else(|| "sending the changes takes that long".to_string());
             format!(
-                "the copy of {subject} is {} old: {reason}",
+                "the standby copy of {subject} is {} old: {reason}",
                 format_age(now.saturating_sub(replication.standby.at) / SECOND)
             )
         }
@@ -115,16 +118,19 @@ fn lease_is_missing(
         Some(lease) if !lease.is_armed && now - lease.since > GRACE_PERIOD => {
             let names: Vec<&str> = lease.witnesses.iter().map(|id| state.name_of_node(id)).collect();
             (
-                format!("its witnesses {} do not answer", names.join(", ")),
+                format!("its witnesses {} do not respond", names.join(", ")),
                 "start them, and open UDP port 7949 between the nodes",
             )
         }
         _ => (
             group.linked.unschedulable_reason(standby?, &[])?,
-            "let the node with the copy run the service",
+            "let the standby node run the service",
         ),
     };
-    let text = format!("{} cannot fail over by itself: {reason}", subject(state, group));
+    let text = format!(
+        "{} cannot fail over automatically: {reason}",
+        subject(state, group)
+    );
     Some(Finding::warning("volume-lease", text, remedy))
 }
 
@@ -136,7 +142,7 @@ fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &
         .filter_map(|task| state.services.get(&task.service_id));
     services.find(|service| labels::failover_timeout(&service.spec).is_some())?;
     let text = format!(
-        "{} cannot fail over, because it has no copy: {reason}",
+        "{} cannot fail over, because it has no standby: {reason}",
         subject(state, group)
     );
     Some(Finding::warning(
@@ -155,7 +161,7 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
     let from = state.name_of_node(group.node_id);
     let to = state.name_of_node(&replication.to);
     let age = format_age(now.saturating_sub(replication.standby.at) / SECOND);
-    let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {age} old");
+    let mut text = format!("{from} is down, and has {volumes}. {to} has a standby copy that is {age} old");
     match (
         failover::propose(state, group.node_id, &group.volumes),
         group.lease(state),
@@ -164,12 +170,13 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
         (Ok(proposal), Some(lease))
             if lease.is_revoked() && lease::loses_too_much(state, lease, &proposal) =>
         {
-            text += ". That copy is too old to take over by itself";
+            text += ". That copy is too old for automatic failover";
         }
         (_, Some(lease)) if lease.is_armed => {
             let wait = format_age(lease.terms.after / SECOND);
-            text +=
-                &format!(". It takes over by itself when most witnesses have not heard {from} for {wait}");
+            text += &format!(
+                ". It takes over automatically when a majority of witnesses have lost contact with {from} for {wait}"
+            );
         }
         _ => {}
     }

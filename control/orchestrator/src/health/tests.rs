@@ -8,12 +8,12 @@ use skep_model::*;
 use super::*;
 use crate::overview::overview;
 
-fn texts(state: &ClusterState, facts: &Observations) -> Vec<String> {
-    let faults = find(state, facts).into_iter();
+fn texts(state: &ClusterState, observations: &Observations) -> Vec<String> {
+    let faults = find(state, observations).into_iter();
     faults.map(|fault| fault.finding.text).collect()
 }
 
-fn fault_texts(state: &ClusterState) -> Vec<String> {
+fn issue_texts(state: &ClusterState) -> Vec<String> {
     texts(state, &Observations::default())
 }
 
@@ -56,13 +56,13 @@ fn with(service: Service, tasks: impl IntoIterator<Item = Task>) -> ClusterState
 }
 
 #[test]
-fn the_last_run_that_failed_is_named() {
+fn reports_failed_last_run() {
     let run = |state: RunState| Run {
         state: state as i32,
         message: "it was full".to_string(),
         ..Run::default()
     };
-    let told = |states: &[RunState], schedule: &str| {
+    let reported = |states: &[RunState], schedule: &str| {
         let mut service = Service::default();
         let labels = &mut service.spec.labels;
         labels.insert("skep.cron.schedule".to_string(), schedule.to_string());
@@ -72,7 +72,7 @@ fn the_last_run_that_failed_is_named() {
         });
         let mut state = ClusterState::default();
         state.services.insert("s".to_string(), Arc::new(service));
-        fault_texts(&state).concat()
+        issue_texts(&state).concat()
     };
     let failed = [
         RunState::Complete,
@@ -80,16 +80,16 @@ fn the_last_run_that_failed_is_named() {
         RunState::Skipped,
         RunState::Running,
     ];
-    assert!(told(&failed, "@daily").ends_with("failed: it was full"));
-    assert_eq!(told(&[RunState::Failed, RunState::Complete], "@daily"), "");
-    assert!(told(&[], "@often").contains("never runs: label skep.cron.schedule=@often"));
+    assert!(reported(&failed, "@daily").ends_with("failed: it was full"));
+    assert_eq!(reported(&[RunState::Failed, RunState::Complete], "@daily"), "");
+    assert!(reported(&[], "@often").contains("never runs: label skep.cron.schedule=@often"));
 }
 
 #[test]
-fn a_service_says_why_its_tasks_do_not_run() {
+fn reports_why_tasks_are_not_running() {
     let state = with(service(1, None), []);
     assert_eq!(
-        fault_texts(&state),
+        issue_texts(&state),
         ["service web runs 0 of 1 tasks: still starting"]
     );
     let state = with(
@@ -97,7 +97,7 @@ fn a_service_says_why_its_tasks_do_not_run() {
         [task("t", TaskState::Rejected, "No such image: x")],
     );
     assert_eq!(
-        fault_texts(&state),
+        issue_texts(&state),
         ["service web runs 0 of 1 tasks: No such image: x"]
     );
     assert_eq!(
@@ -122,7 +122,7 @@ fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
         };
         let state = with(service, [task]);
         (
-            fault_texts(&state).len(),
+            issue_texts(&state).len(),
             overview(&state, &BTreeSet::new()).services.good,
         )
     };
@@ -133,15 +133,15 @@ fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
 }
 
 #[test]
-fn an_update_that_did_not_succeed_is_told_though_all_tasks_run() {
-    let told = |update: Option<&str>, is_by_hand: bool| {
+fn reports_failed_update_even_if_all_tasks_run() {
+    let reported = |update: Option<&str>, is_by_hand: bool| {
         let mut service = service(0, update);
         service.previous_spec = is_by_hand.then(ServiceSpec::default);
         let failed = Task {
             desired_state: TaskState::Shutdown as i32,
             ..task("t", TaskState::Failed, "task: non-zero exit (3)")
         };
-        fault_texts(&with(service, [failed])).concat()
+        issue_texts(&with(service, [failed])).concat()
     };
     for (update, by_hand, text) in [
         ("paused", true, "is paused"),
@@ -149,15 +149,19 @@ fn an_update_that_did_not_succeed_is_told_though_all_tasks_run() {
         ("rollback_completed", false, "failed and was rolled back"),
     ] {
         let text = format!("the update of service web {text}: task: non-zero exit (3)");
-        assert_eq!(told(Some(update), by_hand), text);
+        assert_eq!(reported(Some(update), by_hand), text);
     }
-    assert_eq!(told(Some("rollback_completed"), true), "", "somebody wanted it");
-    assert_eq!(told(Some("completed"), true), "");
-    assert_eq!(told(None, false), "");
+    assert_eq!(
+        reported(Some("rollback_completed"), true),
+        "",
+        "a manual rollback is intended"
+    );
+    assert_eq!(reported(Some("completed"), true), "");
+    assert_eq!(reported(None, false), "");
 }
 
 #[test]
-fn an_update_that_goes_on_takes_steps() {
+fn progress_changes_while_update_runs() {
     let step = |update: &str, replaced: usize| {
         let mut service = service(3, Some(update));
         service.spec_version = 7;
@@ -193,41 +197,41 @@ fn with_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     }
 }
 
-fn answering(count: u64) -> Observations {
+fn with_reachable(count: u64) -> Observations {
     Observations {
         reachable_managers: (1..=count).collect(),
         ..Observations::default()
     }
 }
 
-/// Builds a swarm of `count` managers. The first `living` managers are ready, and the others are down.
-fn managed(count: u64, living: u64) -> ClusterState {
-    with_nodes((1..=count).map(|number| match number <= living {
+/// Builds a swarm of `count` managers. The first `reachable` managers are ready, and the others are down.
+fn managed(count: u64, reachable: u64) -> ClusterState {
+    with_nodes((1..=count).map(|number| match number <= reachable {
         true => node(number, NodeState::Ready),
         false => node(number, NodeState::Down),
     }))
 }
 
 #[test]
-fn a_dead_manager_is_named_and_counted() {
+fn reports_unreachable_manager() {
     let state = managed(3, 2);
-    let facts = answering(2);
+    let observations = with_reachable(2);
     assert_eq!(
-        texts(&state, &facts),
+        texts(&state, &observations),
         [
             "node n3 is down",
-            "2 of 3 managers answer, and changes need 2. Silent: n3"
+            "2 of 3 managers are reachable, and changes need 2. Silent: n3"
         ]
     );
-    let seen = overview(&state, &facts.reachable_managers);
+    let seen = overview(&state, &observations.reachable_managers);
     let two = Count { good: 2, all: 3 };
     assert_eq!((seen.nodes, seen.managers), (two, two));
 }
 
 #[test]
-fn silent_managers_are_minor_while_one_more_may_fail() {
-    let is_minor = |count, living| {
-        let found = find(&managed(count, living), &answering(living));
+fn unreachable_managers_are_minor_while_quorum_has_margin() {
+    let is_minor = |count, reachable| {
+        let found = find(&managed(count, reachable), &with_reachable(reachable));
         Some(found.iter().find(|fault| fault.matches("managers", ""))?.is_minor)
     };
     assert_eq!(is_minor(5, 4), Some(true));
@@ -236,46 +240,49 @@ fn silent_managers_are_minor_while_one_more_may_fail() {
 }
 
 #[test]
-fn the_message_of_a_node_counts_until_the_node_is_down() {
-    let told = |state, has_left| {
+fn node_message_is_reported_until_node_is_down() {
+    let reported = |state, has_left| {
         let node = Node {
             message: "its disk is full".to_string(),
             has_left,
             ..node(1, state)
         };
-        texts(&with_nodes([node]), &answering(1)).concat()
+        texts(&with_nodes([node]), &with_reachable(1)).concat()
     };
-    assert_eq!(told(NodeState::Unknown, false), "node n1 says: its disk is full");
-    assert_eq!(told(NodeState::Down, false), "node n1 is down");
-    assert_eq!(told(NodeState::Down, true), "");
+    assert_eq!(
+        reported(NodeState::Unknown, false),
+        "node n1 reports: its disk is full"
+    );
+    assert_eq!(reported(NodeState::Down, false), "node n1 is down");
+    assert_eq!(reported(NodeState::Down, true), "");
 }
 
 #[test]
-fn a_disk_that_is_nearly_full_is_named() {
+fn reports_nearly_full_disk() {
     let disk = |size: u64, available: u64| DiskUsageStats {
         size: size << 30,
         available: available << 30,
     };
-    let told = |docker: DiskUsageStats| {
+    let reported = |docker: DiskUsageStats| {
         let own = [("/var/lib/skep", disk(4, 2)), ("/var/lib/docker", docker)];
-        let own = own.map(|(folder, disk)| (folder.to_string(), disk));
-        let facts = Observations {
+        let own = own.map(|(dir, disk)| (dir.to_string(), disk));
+        let observations = Observations {
             disks: BTreeMap::from([("id1".to_string(), own.into())]),
-            ..answering(1)
+            ..with_reachable(1)
         };
-        texts(&managed(1, 1), &facts).concat()
+        texts(&managed(1, 1), &observations).concat()
     };
     assert_eq!(
-        told(disk(1000, 4)),
+        reported(disk(1000, 4)),
         "the disk of /var/lib/docker on node n1 is nearly full: 4.0 of 1000 GB are left"
     );
-    assert_eq!(told(disk(1000, 6)), "");
-    assert_eq!(told(disk(20, 3)), "", "a small disk");
-    assert!(told(disk(20, 1)).contains("1.0 of 20 GB"));
+    assert_eq!(reported(disk(1000, 6)), "");
+    assert_eq!(reported(disk(20, 3)), "", "a small disk");
+    assert!(reported(disk(20, 1)).contains("1.0 of 20 GB"));
 }
 
 #[test]
-fn a_level_that_rises_by_itself_is_announced_two_days_before() {
+fn automatic_level_raise_is_announced_two_days_ahead() {
     let cluster = Cluster {
         level: 3,
         next_level_since: DAY * 1_000_000_000,

@@ -10,7 +10,7 @@ fn check(scope: Scope, label: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_mistake_gets_a_suggestion() {
+fn invalid_key_gets_a_suggestion() {
     for (scope, label, expected) in [
         (
             Scope::Service,

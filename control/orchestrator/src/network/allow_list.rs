@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read() {
+    fn parses_lists() {
         assert_eq!(
             texts("10.0.0.0/8, 192.168.1.7,fd00::/8,10.0.0.0/8"),
             ["10.0.0.0/8", "192.168.1.7/32", "fd00::/8"]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_list_outlives_only_updates_that_do_not_know_it() {
+    fn kept_list_survives_updates_that_omit_it() {
         let labels = |pairs: &[(&str, &str)]| -> Labels {
             pairs
                 .iter()

@@ -14,7 +14,7 @@ const NEIGHBOURS_PER_SIDE: usize = 10;
 
 pub const CUT_OFF_WARNING: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
-pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
+pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect shows why)";
 
 /// Returns the nodes that the node with index `local` tests. A worker tests its neighbours and all managers.
 /// A manager tests all nodes. If A tests B, then B also tests A.
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_swarm_tests_no_more_than_a_small_one() {
+    fn test_peer_count_is_bounded() {
         let nodes: BTreeSet<u32> = (1..=1000).collect();
         let managers = set(&[1, 2, 3]);
         assert_eq!(test_peers(500, &nodes, &managers).len(), 23);
@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn partners_are_partners_of_each_other(nodes in prop::collection::btree_set(1u32..200, 1..60), managers in prop::collection::btree_set(1u32..200, 0..5)) {
+        fn test_peers_are_symmetric(nodes in prop::collection::btree_set(1u32..200, 1..60), managers in prop::collection::btree_set(1u32..200, 0..5)) {
             for &one in &nodes {
                 let partners_of_one = test_peers(one, &nodes, &managers);
                 for other in &partners_of_one {
@@ -153,31 +153,37 @@ mod tests {
         }
     }
 
-    fn judged(count: u32, told: &[(u32, &[u32])]) -> Vec<Option<bool>> {
+    fn cut_off_states(count: u32, reports: &[(u32, &[u32])]) -> Vec<Option<bool>> {
         let nodes: BTreeSet<u32> = (1..=count).collect();
-        let sets: Vec<(u32, BTreeSet<u32>)> = told.iter().map(|(node, cut)| (*node, set(cut))).collect();
-        let told = sets.iter().map(|(node, cut)| (*node, cut)).collect();
-        let of = |node| is_cut_off(node, &test_peers(node, &nodes, &set(&[1])), &told);
+        let sets: Vec<(u32, BTreeSet<u32>)> = reports.iter().map(|(node, cut)| (*node, set(cut))).collect();
+        let reports = sets.iter().map(|(node, cut)| (*node, cut)).collect();
+        let of = |node| is_cut_off(node, &test_peers(node, &nodes, &set(&[1])), &reports);
         nodes.iter().map(|node| of(*node)).collect()
     }
 
     #[test]
-    fn one_that_most_do_not_reach_is_cut_off_and_the_others_are_not() {
+    fn only_node_unreachable_by_majority_is_cut_off() {
         let yes = Some(true);
         let no = Some(false);
-        assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[])]), [no, no, no]);
+        assert_eq!(cut_off_states(3, &[(1, &[]), (2, &[]), (3, &[])]), [no, no, no]);
         // It does not matter whether the node itself or the others report the fault.
-        assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]), [no, no, yes]);
-        assert_eq!(judged(3, &[(1, &[3]), (2, &[3]), (3, &[])]), [no, no, yes]);
-        // A single broken link does not mark either of its nodes as cut off.
-        assert_eq!(judged(3, &[(1, &[2]), (2, &[1]), (3, &[])]), [no, no, no]);
         assert_eq!(
-            judged(5, &[(1, &[4, 5]), (2, &[4, 5]), (3, &[4, 5]), (4, &[]), (5, &[])]),
+            cut_off_states(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]),
+            [no, no, yes]
+        );
+        assert_eq!(
+            cut_off_states(3, &[(1, &[3]), (2, &[3]), (3, &[])]),
+            [no, no, yes]
+        );
+        // A single broken link does not mark either of its nodes as cut off.
+        assert_eq!(cut_off_states(3, &[(1, &[2]), (2, &[1]), (3, &[])]), [no, no, no]);
+        assert_eq!(
+            cut_off_states(5, &[(1, &[4, 5]), (2, &[4, 5]), (3, &[4, 5]), (4, &[]), (5, &[])]),
             [no, no, no, yes, yes]
         );
-        // With two nodes, nobody can tell which one is at fault.
-        assert_eq!(judged(2, &[(1, &[2]), (2, &[1])]), [yes, yes]);
+        // With two nodes, it is unknown which one has failed.
+        assert_eq!(cut_off_states(2, &[(1, &[2]), (2, &[1])]), [yes, yes]);
         // A new leader has reports from too few nodes to decide.
-        assert_eq!(judged(4, &[(2, &[])]), [None, no, None, None]);
+        assert_eq!(cut_off_states(4, &[(2, &[])]), [None, no, None, None]);
     }
 }

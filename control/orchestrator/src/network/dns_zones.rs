@@ -54,7 +54,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     }
     if !name.contains('.') {
         return Err(format!(
-            "'{text}' has one word only, and so would take a whole top-level domain: use swarm.{name}"
+            "'{text}' has only one label, so it would shadow a top-level domain: use swarm.{name}"
         ));
     }
     // Leave space for service names in front of the zone's name.
@@ -78,7 +78,7 @@ pub fn zones(state: &ClusterState) -> BTreeSet<String> {
 pub fn add_zone(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
     let name = parse(text)?;
     if zones.contains(&name) {
-        return Err(format!("the swarm answers for zone {name} already"));
+        return Err(format!("the swarm serves zone {name} already"));
     }
     if zones.len() >= MAX_ZONES {
         return Err(format!(
@@ -110,7 +110,7 @@ pub fn port_conflict_for_zone(state: &ClusterState) -> Option<String> {
         let name = &service.spec.name;
         let port = conflicting_port(&service.spec)?;
         Some(format!(
-            "port {port} belongs to service {name}, so the nodes cannot answer for a zone there. {PORT_CONFLICT_ADVICE}"
+            "port {port} belongs to service {name}, so the nodes cannot serve a DNS zone on it. {PORT_CONFLICT_ADVICE}"
         ))
     })
 }
@@ -121,7 +121,7 @@ pub fn port_conflict_for_service(state: &ClusterState, spec: &ServiceSpec) -> Op
     let zones = zones(state).into_iter().collect::<Vec<_>>();
     let zones = Some(zones.join(", ")).filter(|zones| !zones.is_empty())?;
     Some(format!(
-        "port {port} is not free: the nodes answer there for the DNS zone {zones}. {PORT_CONFLICT_ADVICE}"
+        "port {port} is not free: the nodes use it for the DNS zone {zones}. {PORT_CONFLICT_ADVICE}"
     ))
 }
 
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_zones() {
+    fn parses_zone_names() {
         assert_eq!(parse("Swarm.Example.LAN."), Ok("swarm.example.lan".to_string()));
         for (text, words) in [
             ("", "is no name of a zone"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_come_and_go() {
+    fn adds_and_removes_zones() {
         let one = BTreeSet::from(["a.lan".to_string()]);
         assert_eq!(add_zone(&one, "B.lan"), Ok("a.lan,b.lan".to_string()));
         assert!(add_zone(&one, "A.lan.").unwrap_err().contains("already"));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_the_ports_of_dns_only_apart() {
+    fn dns_port_conflicts_unless_service_has_own_address() {
         let port = PortConfig {
             published_port: 53,
             ..PortConfig::default()

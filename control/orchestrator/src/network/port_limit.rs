@@ -37,7 +37,7 @@ pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &str) -> R
         let taken: usize = others.map(|service| count(&service.ports, protocol)).sum();
         if taken + requested > MAX_PUBLISHED_PORTS {
             return Err(failed_precondition(format!(
-                "no room for {requested} published {name} ports: the limit of the swarm is {MAX_PUBLISHED_PORTS}, and other services have {taken}. Publish fewer ports, or use mode=host"
+                "cannot add {requested} published {name} ports: the limit of the swarm is {MAX_PUBLISHED_PORTS}, and other services have {taken}. Publish fewer ports, or use mode=host"
             )));
         }
     }

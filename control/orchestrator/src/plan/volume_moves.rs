@@ -136,7 +136,7 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         && has_source(state, &volume_move.from, &volume_move.volumes)
     {
         return Some(format!(
-            "{} is back, and has newer data than the copy",
+            "{} is back, and has newer data than the standby",
             state.name_of_node(&volume_move.from)
         ));
     }

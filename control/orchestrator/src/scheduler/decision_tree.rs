@@ -118,8 +118,8 @@ mod tests {
     /// got.
     fn placed(nodes: &[(&[&str], usize)], count: usize) -> Vec<usize> {
         let mut tree = DecisionTree::default();
-        for (number, (branches, room)) in nodes.iter().enumerate() {
-            tree.add(branches, 0, (*room > 0).then(|| rank(number, 0)));
+        for (number, (branches, capacity)) in nodes.iter().enumerate() {
+            tree.add(branches, 0, (*capacity > 0).then(|| rank(number, 0)));
         }
         tree.sort();
         let mut got = vec![0; nodes.len()];
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_evened_out_from_above() {
+    fn spreads_evenly_from_the_top_level_down() {
         let nodes: [(&[&str], usize); 4] = [
             (&["east", "r1"], 9),
             (&["east", "r1"], 9),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_branch_drops_out() {
+    fn full_branch_is_skipped() {
         let nodes: [(&[&str], usize); 3] = [(&["east"], 1), (&["west"], 9), (&[""], 0)];
         assert_eq!(placed(&nodes, 5), [1, 4, 0]);
         assert_eq!(placed(&nodes, 50), [1, 9, 0]);

@@ -89,7 +89,7 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
         Filter::Resources => reason(
             missing_resources(task, info),
             format!(
-                "add a node, or ask for less: docker service update --reserve-memory or --reserve-cpu {service}"
+                "add a node, or reserve less: docker service update --reserve-memory or --reserve-cpu {service}"
             ),
         ),
         Filter::Plugin => reason(
@@ -111,7 +111,7 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
             let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
             let architecture = platform.map_or("unknown", |platform| &platform.architecture);
             reason(
-                format!("the image is not made for its platform, {architecture}"),
+                format!("the image is not built for its platform, {architecture}"),
                 "build the image for this platform too",
             )
         }

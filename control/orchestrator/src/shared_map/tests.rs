@@ -22,7 +22,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn it_holds_what_a_btree_map_holds_and_leaves_its_copies_alone(steps in steps()) {
+    fn matches_btree_map_and_isolates_clones(steps in steps()) {
         let mut map = SharedMap::default();
         let mut model = BTreeMap::new();
         for (number, (inserts, first, count)) in steps.into_iter().enumerate() {
@@ -61,7 +61,7 @@ fn a_comparison_visits_only_the_branches_that_changed() {
 }
 
 #[test]
-fn texts_are_found_and_changed_whatever_their_length() {
+fn string_keys_of_any_length_work() {
     let texts = [
         "",
         "\0",

@@ -68,7 +68,7 @@ fn a_small_template_cannot_take_much_memory() {
 }
 
 #[test]
-fn templates_come_to_what_go_makes_of_them() {
+fn output_matches_go() {
     let cases = [
         ("plain } text {", "plain } text {"),
         (
@@ -123,7 +123,7 @@ fn templates_come_to_what_go_makes_of_them() {
 }
 
 #[test]
-fn secrets_and_configs_can_call_more() {
+fn secrets_and_configs_have_extra_functions() {
     let text = "{{secret \"password\"}} {{env \"MODE\"}}{{env \"NONE\"}} {{.Service.Name}}";
     assert_eq!(expanded(text, Some(&Data)).as_deref(), Ok("hunter2 fast web"));
     assert_eq!(
@@ -170,7 +170,7 @@ fn errors_are_worded_as_in_go() {
 
 /// Managers expand any template that a user sends, so the work must be limited.
 #[test]
-fn what_would_never_end_is_given_up() {
+fn runaway_templates_are_aborted() {
     let doubled = "{{$x = print $x $x}}".repeat(64);
     assert!(expanded(&format!("{{{{$x := \"aaaaaaaa\"}}}}{doubled}"), None).is_err());
     assert!(expanded("{{printf \"%999999999s\" \"a\"}}", None).is_err());
@@ -183,7 +183,7 @@ fn what_would_never_end_is_given_up() {
 }
 
 #[test]
-fn errors_of_specs_say_where_they_are() {
+fn spec_errors_name_the_field() {
     use skep_model::ServiceSpec;
     let mut spec = ServiceSpec {
         labels: BTreeMap::from([("zone".to_string(), "a".to_string())]),
@@ -208,7 +208,7 @@ fn errors_of_specs_say_where_they_are() {
 
 proptest! {
     #[test]
-    fn no_text_makes_it_panic(text in "(\\{\\{|\\}\\}|-| |\\$x|:=|\\.|[a-zé.()|\"'`\\\\$=,0-9]|if|end|range|else|print|\n){0,40}") {
+    fn arbitrary_input_does_not_panic(text in "(\\{\\{|\\}\\}|-| |\\$x|:=|\\.|[a-zé.()|\"'`\\\\$=,0-9]|if|end|range|else|print|\n){0,40}") {
         expanded(&text, Some(&Data)).ok();
     }
 }

@@ -22,7 +22,7 @@ fn create(world: &mut World, id: String) -> bool {
 
 proptest! {
     #[test]
-    fn pools_are_used_up_and_filled_again(bits in 24u32..28, more in 0u32..3, removed in any::<prop::sample::Index>()) {
+    fn exhausted_pools_reuse_freed_subnets(bits in 24u32..28, more in 0u32..3, removed in any::<prop::sample::Index>()) {
         let pools = ["172.20.4.0", "10.9.0.0"].map(|start| format!("{start}/{bits}"));
         let mut world = World::with_cluster(Cluster {
             default_address_pools: pools.to_vec(),
@@ -30,8 +30,8 @@ proptest! {
             ..Default::default()
         });
         // The ingress network uses the first subnet.
-        let room = (2 << more) - 1;
-        for number in 0..room {
+        let capacity = (2 << more) - 1;
+        for number in 0..capacity {
             let id = format!("n{number}");
             prop_assert!(create(&mut world, id));
         }
@@ -42,7 +42,7 @@ proptest! {
             prop_assert!(pools.iter().any(|pool| pool.contains(one)));
             prop_assert!(all[n + 1..].iter().all(|other| !one.contains(other) && !other.contains(one)));
         }
-        let id = format!("n{}", removed.index(room));
+        let id = format!("n{}", removed.index(capacity));
         let freed = world.state.networks[&id].ipam[0].subnet.clone();
         let removed = world.apply(Change::RemoveNetwork(RemoveNetwork { id }));
         prop_assert!(removed.rejection.is_none());

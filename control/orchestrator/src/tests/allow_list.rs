@@ -86,7 +86,7 @@ fn an_update_with_an_invalid_label_is_refused() {
 }
 
 #[test]
-fn a_services_own_label_comes_before_the_default() {
+fn service_label_overrides_default() {
     let mut world = swarm();
     let mesh = PublishMode::Ingress;
     for (name, port, label) in [
@@ -109,7 +109,7 @@ fn a_services_own_label_comes_before_the_default() {
 }
 
 #[test]
-fn ports_of_the_host_are_limited_with_their_task() {
+fn host_ports_use_allow_list_of_their_task() {
     let mut world = swarm();
     let host = PublishMode::Host;
     let spec = limited("db", 5432, host, Some("10.0.0.0/8"));

@@ -66,7 +66,7 @@ impl Followers {
 
 /// Each step changes the assignments of `n1`, although no task of `n1` changes.
 #[test]
-fn items_follow_the_other_objects_that_they_depend_on() {
+fn assignments_track_their_dependencies() {
     let mut world = World::new();
     for id in ["n1", "n2"] {
         let mut node = node(id);

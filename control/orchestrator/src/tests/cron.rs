@@ -61,7 +61,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_tick_has_one_run_though_a_hundred_leaders_die(fates in plan_outcomes()) {
+    fn each_tick_runs_once_across_leader_failures(fates in plan_outcomes()) {
         let mut world = World::new();
         world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
         let mut spec = service_spec("job", 0);

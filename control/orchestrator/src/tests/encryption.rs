@@ -108,7 +108,7 @@ fn keys_go_to_nodes_of_a_common_encrypted_network_only() {
 }
 
 #[test]
-fn a_swarm_that_always_encrypts_does_so_everywhere_and_for_as_long() {
+fn encrypt_always_covers_all_networks_while_set() {
     let mut world = swarm();
     serve(&mut world, "open", "plain", &["n1"]);
     let is_encrypted = |world: &World| {

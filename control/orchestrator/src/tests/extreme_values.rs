@@ -39,7 +39,7 @@ fn refusal(change: &Change) -> String {
 }
 
 #[test]
-fn the_longest_restart_delay_is_waited_for() {
+fn max_restart_delay_is_honored() {
     let mut world = world();
     let mut spec = service_spec("web", 1);
     spec.task.restart.get_or_insert_default().delay = Some(Nanos::MAX);
@@ -83,7 +83,7 @@ fn a_node_with_absurd_resources_gets_no_more_tasks() {
 }
 
 #[test]
-fn a_node_that_claims_the_end_of_ipv6_does_not_keep_a_network_from_its_subnet() {
+fn local_network_at_end_of_ipv6_space_does_not_block_allocation() {
     for claimed in ["::/0", "8000::/1", "fc00::/6"] {
         let mut world = world();
         world.apply(describe(|node| node.local_networks = vec![claimed.to_string()]));
@@ -101,14 +101,14 @@ fn a_node_that_claims_the_end_of_ipv6_does_not_keep_a_network_from_its_subnet() 
 }
 
 #[test]
-fn a_service_cannot_want_more_than_managers_can_hold() {
+fn oversized_service_is_rejected() {
     assert_eq!(
         check::validate_change(&create(service_spec("web", MAX_TASKS))),
         Ok(())
     );
     assert_eq!(
         refusal(&create(service_spec("web", MAX_TASKS + 1))),
-        "the service asks for 100001 tasks at a time, and the limit is 100000"
+        "the service requests 100001 tasks at a time, and the limit is 100000"
     );
     let mut labelled = service_spec("web", 0);
     labelled
@@ -135,7 +135,7 @@ fn a_service_cannot_want_more_than_managers_can_hold() {
 }
 
 #[test]
-fn a_worker_cannot_write_much_to_the_log() {
+fn worker_report_size_is_limited() {
     let long = "é".repeat(200_000);
     assert!(refusal(&describe(|node| node.hostname.clone_from(&long))).contains("too large"));
     assert!(refusal(&describe(|node| node.local_networks = vec![String::new(); 1001])).contains("1001"));

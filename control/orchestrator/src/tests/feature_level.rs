@@ -15,7 +15,7 @@ fn report(world: &mut World, id: &str, newest: u32) {
 }
 
 #[test]
-fn a_level_that_all_nodes_know_is_due_after_a_week() {
+fn common_level_is_raised_after_a_week() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     report(&mut world, "m1", 1);

@@ -63,12 +63,12 @@ fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
     let firsts = preferred_nodes(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
     let counts: Vec<usize> = nodes.iter().map(count).collect();
-    let most = counts.iter().max();
-    let least = counts.iter().min();
-    (most.copied().unwrap_or(0), least.copied().unwrap_or(0))
+    let max = counts.iter().max();
+    let min = counts.iter().min();
+    (max.copied().unwrap_or(0), min.copied().unwrap_or(0))
 }
 
-fn living(world: &World) -> Vec<String> {
+fn live_nodes(world: &World) -> Vec<String> {
     let fit = |n: &&std::sync::Arc<Node>| n.state() == NodeState::Ready && n.id != "m1";
     world
         .state
@@ -84,26 +84,26 @@ proptest! {
 
     /// While nodes come and go, addresses stay evenly spread and move only when they must.
     #[test]
-    fn spread_and_calm(
+    fn assignment_is_balanced_and_stable(
         nodes in 1usize..12,
         addresses in 1usize..12,
-        falls in prop::collection::vec((any::<Index>(), any::<bool>()), 0..12),
+        transitions in prop::collection::vec((any::<Index>(), any::<bool>()), 0..12),
     ) {
         let mut world = swarm(nodes, addresses);
-        for (index, up) in falls {
+        for (index, up) in transitions {
             let id = format!("n{:02}", index.index(nodes));
             let before = preferred_nodes(&world);
             set_state(&mut world, &id, if up { NodeState::Ready } else { NodeState::Down });
             world.plan();
-            let living = living(&world);
+            let live_nodes = live_nodes(&world);
             let after = preferred_nodes(&world);
-            if living.is_empty() {
-                prop_assert_eq!(before, after, "with nobody in reach, something moved");
+            if live_nodes.is_empty() {
+                prop_assert_eq!(before, after, "an address moved although no node is reachable");
                 continue;
             }
-            let (most, least) = extremes(&world, &living);
-            prop_assert!(most - least <= 1, "{:?}", after);
-            prop_assert!(after.values().all(|first| living.contains(first)));
+            let (max, min) = extremes(&world, &live_nodes);
+            prop_assert!(max - min <= 1, "{:?}", after);
+            prop_assert!(after.values().all(|first| live_nodes.contains(first)));
             prop_assert_eq!(after.len(), addresses);
             // An address needs to move only if its node went down, or if another node came up and takes it.
             let moved = after.iter().filter(|(id, first)| before.get(*id) != Some(*first));
@@ -120,16 +120,16 @@ proptest! {
     /// When the node with an address dies, the next node in the ranking takes over, unless that would make
     /// the spread uneven.
     #[test]
-    fn the_next_in_rank_inherits(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
+    fn next_ranked_node_takes_over(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
         let mut world = swarm(nodes, addresses);
         let dead = format!("n{:02}", dead.index(nodes));
         let heirs: BTreeMap<String, String> = world.state.floating_ips.values().map(|a| {
             let heir = a.owners.iter().map(|o| name(&world, *o)).find(|o| *o != dead);
             (a.id.clone(), heir.expect("no heir"))
         }).collect();
-        let living: Vec<String> = living(&world).into_iter().filter(|n| *n != dead).collect();
+        let live_nodes: Vec<String> = live_nodes(&world).into_iter().filter(|n| *n != dead).collect();
         let count = |node: &String| heirs.values().filter(|heir| *heir == node).count();
-        let counts: Vec<usize> = living.iter().map(count).collect();
+        let counts: Vec<usize> = live_nodes.iter().map(count).collect();
         let even = counts.iter().max().unwrap_or(&0) - counts.iter().min().unwrap_or(&0) <= 1;
         set_state(&mut world, &dead, NodeState::Down);
         world.plan();

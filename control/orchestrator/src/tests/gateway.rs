@@ -86,7 +86,7 @@ fn resolve_auth_host(state: &mut ClusterState, service: &str, host: &str) -> Str
 }
 
 #[test]
-fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
+fn host_name_resolves_within_networks_and_stack_of_label() {
     let state = &mut swarm();
     add(state, "a_web", &["public", "a_back"], &[ROUTER]);
     add(state, "a_auth", &["a_back", "public"], &[]);
@@ -117,7 +117,7 @@ fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
 }
 
 #[test]
-fn no_other_stack_captures_a_name_outside_of_the_swarm() {
+fn other_stack_cannot_capture_external_name() {
     let state = &mut swarm();
     add(state, "a_web", &["a_back"], &[ROUTER]);
     add(state, "b_login.example.com", &["b_back"], &[]);
@@ -132,15 +132,15 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
     add(state, "b_id", &["example.com"], &[ROUTER]);
     add(state, "idp", &["example.com"], &[]);
-    for asker in ["a_web", "gate"] {
+    for client in ["a_web", "gate"] {
         for name in [
             "login.example.com",
             "sso.example.com",
             "id.example.com",
             "idp.example.com",
         ] {
-            let meant = resolve_auth_host(state, asker, name);
-            assert!(meant.contains("outside of the swarm"), "{asker}: {meant}");
+            let meant = resolve_auth_host(state, client, name);
+            assert!(meant.contains("outside of the swarm"), "{client}: {meant}");
         }
     }
     assert_eq!(
@@ -150,7 +150,7 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
 }
 
 #[test]
-fn the_full_name_of_a_service_means_that_service() {
+fn full_service_name_resolves_to_that_service() {
     let state = &mut swarm();
     add(state, "a_web", &["public"], &[("traefik.enable", "true")]);
     add(state, "sso_auth", &["sso_back"], &[]);
@@ -161,9 +161,9 @@ fn the_full_name_of_a_service_means_that_service() {
     assert!(required_networks(state).contains("sso_back"));
     // A service of stack `b` has the alias `sso_auth`, which is also the full name of another service.
     add(state, "b_sso_auth", &["public"], &[]);
-    for asker in ["a_web", "gate"] {
+    for client in ["a_web", "gate"] {
         assert_eq!(
-            resolve_auth_host(state, asker, "tasks.sso_auth"),
+            resolve_auth_host(state, client, "tasks.sso_auth"),
             "sso_auth on sso_back"
         );
     }
@@ -181,7 +181,7 @@ fn the_full_name_of_a_service_means_that_service() {
 }
 
 #[test]
-fn the_gateway_s_own_labels_name_any_service_in_full() {
+fn gateway_labels_resolve_any_service_by_full_name() {
     let state = &mut swarm();
     add(state, "a_auth", &["a_back"], &[ROUTER]);
     add(state, "b_auth", &["b_back"], &[]);
@@ -193,7 +193,7 @@ fn the_gateway_s_own_labels_name_any_service_in_full() {
 }
 
 #[test]
-fn a_router_is_enough_only_where_the_gateway_says_so() {
+fn router_label_implies_enable_only_if_gateway_allows() {
     let networks = |mut state: ClusterState| {
         add(&mut state, "a", &["implied"], &[ROUTER]);
         add(
@@ -203,8 +203,11 @@ fn a_router_is_enough_only_where_the_gateway_says_so() {
             &[ROUTER, ("traefik.enable", "false")],
         );
         add(&mut state, "c", &["enabled"], &[("traefik.enable", "1")]);
-        let is_told = routes(&state).gateways["gate"].labels.contains_key(STRICT_LABEL);
-        (Vec::from_iter(required_networks(&state)).join(" "), is_told)
+        let has_strict_label = routes(&state).gateways["gate"].labels.contains_key(STRICT_LABEL);
+        (
+            Vec::from_iter(required_networks(&state)).join(" "),
+            has_strict_label,
+        )
     };
     assert_eq!(networks(swarm()), ("enabled implied".into(), true));
     let mut unlabelled = swarm();
@@ -213,16 +216,16 @@ fn a_router_is_enough_only_where_the_gateway_says_so() {
 }
 
 #[test]
-fn a_route_to_the_host_never_leads_into_the_mesh() {
+fn host_route_never_targets_the_routing_mesh() {
     let state = &mut swarm();
     add(state, "plex", &[HOST], &[("skep.http.port", "80")]);
-    let obstacle = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().error;
-    assert_eq!(obstacle(state), "");
+    let host_error = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().error;
+    assert_eq!(host_error(state), "");
     state.services.edit("gate").unwrap().ports = vec![PortConfig {
         published_port: 80,
         ..PortConfig::default()
     }];
-    assert!(obstacle(state).contains("service gate publishes port 80"));
+    assert!(host_error(state).contains("service gate publishes port 80"));
 }
 
 #[test]
@@ -254,7 +257,7 @@ fn a_host_name_stays_bound_to_its_stack() {
 }
 
 #[test]
-fn middlewares_and_load_balancers_are_bound_where_they_resolve_first() {
+fn middlewares_and_load_balancers_keep_first_binding() {
     let state = &mut swarm();
     let own = [
         ROUTER,

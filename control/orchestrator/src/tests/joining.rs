@@ -33,13 +33,13 @@ fn joins(world: &mut World, id: &str, token: &str) -> bool {
 }
 
 #[test]
-fn the_last_use_of_a_token_is_one_nodes() {
+fn last_token_use_admits_only_one_node() {
     let mut world = World::new();
     let version = world.state.cluster.as_ref().unwrap().meta.version;
     create_token(&mut world, "t", 0, Some(2));
     assert!(joins(&mut world, "n1", "t"));
     assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
-    // Two nodes join with the same token at once. Each node asked a different manager, and both managers
+    // Two nodes join with the same token at once. Each node used a different manager, and both managers
     // accepted the token.
     assert!(joins(&mut world, "n2", "t"));
     assert!(!joins(&mut world, "n3", "t"));
@@ -53,7 +53,7 @@ fn the_last_use_of_a_token_is_one_nodes() {
 }
 
 #[test]
-fn a_token_ends_at_its_time_or_when_it_is_removed() {
+fn token_is_invalid_after_expiry_or_removal() {
     let mut world = World::new();
     let end = world.now + 10 * SECOND;
     create_token(&mut world, "short", end, None);
@@ -69,7 +69,7 @@ fn a_token_ends_at_its_time_or_when_it_is_removed() {
 }
 
 #[test]
-fn a_new_root_ends_all_tokens() {
+fn root_rotation_revokes_all_tokens() {
     let mut world = World::new();
     create_token(&mut world, "t", 0, None);
     let rotation = RootRotation {
@@ -94,7 +94,7 @@ fn a_new_root_ends_all_tokens() {
 }
 
 #[test]
-fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
+fn abandoned_joins_expire_after_an_hour_across_leaders() {
     let mut world = World::new();
     let report = |world: &mut World, id: &str, state: NodeState| {
         world.apply(Change::ReportNode(ReportNode {
@@ -125,7 +125,7 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
 }
 
 #[test]
-fn a_manager_in_raft_stays_whatever_its_agent_does() {
+fn raft_member_is_kept_without_agent_session() {
     let mut world = World::new();
     let mut manager = node("m2");
     manager.spec.role = Role::Manager as i32;

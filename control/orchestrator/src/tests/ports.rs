@@ -32,7 +32,7 @@ fn change(world: &mut World, spec: ServiceSpec) -> Result<(), String> {
 }
 
 #[test]
-fn ports_are_refused_where_no_room_is_left() {
+fn rejects_ports_over_the_limit() {
     let mut world = swarm();
     let udp = |name, numbers| range(name, Protocol::Udp, numbers);
     try_apply(&mut world, create(udp("one", 10_000..20_000))).unwrap();
@@ -43,7 +43,7 @@ fn ports_are_refused_where_no_room_is_left() {
         "{error}"
     );
     let error = change(&mut world, udp("one", 9_999..20_000)).unwrap_err();
-    assert!(error.contains("no room for 10001 published UDP ports"), "{error}");
+    assert!(error.contains("cannot add 10001 published UDP ports"), "{error}");
     let error = change(&mut world, udp("one", 10_001..20_001)).unwrap_err();
     assert!(
         error.contains("port '20000' is already in use by service 'two'"),
@@ -86,7 +86,7 @@ fn ten_thousand_services_fit_into_a_message() {
 }
 
 #[test]
-fn the_gateway_keeps_a_client_at_one_task() {
+fn gateway_defaults_to_client_affinity() {
     let mut world = swarm();
     let spec = |name: &str, port, affinity: Option<&str>| {
         let mut spec = limited(name, port, PublishMode::Ingress, None);

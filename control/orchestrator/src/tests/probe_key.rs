@@ -82,7 +82,7 @@ impl KeyRotation {
 }
 
 #[test]
-fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
+fn node_removal_rotates_key_in_steps() {
     let mut swarm = KeyRotation::new();
     assert!(!swarm.step(), "all who know it are nodes");
     swarm.acknowledge(&["m1", "n1", "n2", "n3"]);
@@ -94,7 +94,7 @@ fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
         "known to all before anybody signs with it"
     );
     swarm.acknowledge(&["m1", "n1"]);
-    assert!(!swarm.step(), "n2 would not hear who signs with it");
+    assert!(!swarm.step(), "n2 would reject probes signed with it");
     swarm.acknowledge(&["n2"]);
     assert!(swarm.step());
     assert_eq!(swarm.assigned_keys(), (1, Some(0)));
@@ -111,7 +111,7 @@ fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
 }
 
 #[test]
-fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
+fn node_removed_during_rotation_knows_no_final_key() {
     let mut swarm = KeyRotation::new();
     swarm.report("n3", NodeState::Down, true);
     assert!(swarm.step());
@@ -127,16 +127,16 @@ fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
     swarm.remove("n1");
     assert!(!swarm.step());
     swarm.acknowledge(&["m1"]);
-    let mut told = Vec::new();
+    let mut assigned = Vec::new();
     while swarm.step() {
-        told.push(swarm.assigned_keys());
+        assigned.push(swarm.assigned_keys());
         swarm.acknowledge(&["m1"]);
     }
-    assert_eq!(told, [(2, None), (2, Some(5)), (5, Some(2)), (5, None)]);
+    assert_eq!(assigned, [(2, None), (2, Some(5)), (5, Some(2)), (5, None)]);
 }
 
 #[test]
-fn who_was_never_in_session_knows_no_key() {
+fn removing_node_without_session_does_not_rotate_key() {
     let mut swarm = KeyRotation::new();
     for id in ["new", "fake"] {
         let mut node = node(id);
@@ -159,7 +159,7 @@ fn who_was_never_in_session_knows_no_key() {
 }
 
 #[test]
-fn a_step_that_another_leader_took_is_not_taken_twice() {
+fn rotation_step_is_not_repeated_by_new_leader() {
     let mut swarm = KeyRotation::new();
     swarm.remove("n3");
     assert!(swarm.step());

@@ -96,24 +96,24 @@ proptest! {
         let mut world = World::new();
         events.iter().for_each(|event| apply_event(&mut world, event));
         let cut = cut.index(world.log.len());
-        let mut whole = ClusterState::default();
+        let mut replayed = ClusterState::default();
         let mut restored = ClusterState::default();
         for (n, (index, command)) in world.log.iter().enumerate() {
-            whole.apply(*index, command);
+            replayed.apply(*index, command);
             restored.apply(*index, command);
             if n == cut {
                 restored = decode(&encode(&restored)).unwrap();
             }
         }
-        prop_assert_eq!(&whole, &world.state);
-        prop_assert_eq!(encode(&restored), encode(&whole));
-        prop_assert_eq!(&restored, &whole);
+        prop_assert_eq!(&replayed, &world.state);
+        prop_assert_eq!(encode(&restored), encode(&replayed));
+        prop_assert_eq!(&restored, &replayed);
     }
 
     /// Once the events stop and the nodes follow their assignments, the swarm settles. Each service then has
     /// the right tasks.
     #[test]
-    fn swarms_come_to_rest(events in events()) {
+    fn swarm_converges(events in events()) {
         let mut world = World::new();
         events.iter().for_each(|event| apply_event(&mut world, event));
         for _ in 0..MAX_ROUNDS {
@@ -131,7 +131,7 @@ proptest! {
     }
 
     #[test]
-    fn increments_fold_to_the_whole(events in events(), seed in 0..60_usize) {
+    fn incremental_assignments_fold_to_complete_set(events in events(), seed in 0..60_usize) {
         let mut world = World::new();
         let mut followers = Followers::default();
         for (step, event) in (seed..).zip(&events) {
@@ -162,16 +162,16 @@ proptest! {
             let count = |n: usize| world.state.tasks.values()
                 .filter(|t| t.service_id == name && t.node_id == format!("n{n}")).count();
             let counts: Vec<usize> = (0..nodes).map(count).collect();
-            let least = counts.iter().min().unwrap();
-            let most = counts.iter().max().unwrap();
-            prop_assert!(most - least <= 1, "{:?}", counts);
+            let min = counts.iter().min().unwrap();
+            let max = counts.iter().max().unwrap();
+            prop_assert!(max - min <= 1, "{:?}", counts);
         }
     }
 
     /// With stop-first, at most `parallelism` slots are down at a time. With start-first, all slots always
     /// run, and there are at most `parallelism` extra tasks.
     #[test]
-    fn updates_take_a_few_slots_at_a_time(nodes in 1usize..5, replicas in 1u64..9, config in update_config()) {
+    fn updates_respect_parallelism(nodes in 1usize..5, replicas in 1u64..9, config in update_config()) {
         let mut world = World::new();
         for n in 0..nodes {
             world.apply(Change::CreateNode(CreateNode { node: node(&format!("n{n}")) }));
@@ -191,11 +191,11 @@ proptest! {
             world.apply(Change::PlanTasks(PlanTasks { steps: plan.steps }));
             let running = world.state.tasks.values()
                 .filter(|t| should_run(t) && t.status.state == TaskState::Running as i32).count() as u64;
-            let wanted = world.state.tasks.values().filter(|t| should_run(t)).count() as u64;
+            let desired = world.state.tasks.values().filter(|t| should_run(t)).count() as u64;
             if config.order() == UpdateOrder::StartFirst {
-                prop_assert!(running >= replicas && wanted <= replicas + at_once);
+                prop_assert!(running >= replicas && desired <= replicas + at_once);
             } else {
-                prop_assert!(running + at_once >= replicas && wanted <= replicas);
+                prop_assert!(running + at_once >= replicas && desired <= replicas);
             }
             if !world.run_nodes() && !planned {
                 match wake_at {
@@ -206,8 +206,8 @@ proptest! {
         }
         let service = &world.state.services["web"];
         prop_assert_eq!(&service.update_status.as_ref().unwrap().state, "completed");
-        let wanted: Vec<_> = world.state.tasks.values().filter(|t| should_run(t)).collect();
-        prop_assert_eq!(wanted.len() as u64, replicas);
-        prop_assert!(wanted.iter().all(|t| t.spec.force_update == 1));
+        let desired: Vec<_> = world.state.tasks.values().filter(|t| should_run(t)).collect();
+        prop_assert_eq!(desired.len() as u64, replicas);
+        prop_assert!(desired.iter().all(|t| t.spec.force_update == 1));
     }
 }

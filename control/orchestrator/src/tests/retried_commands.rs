@@ -31,7 +31,7 @@ fn ticket(number: u64, first_waiting: u64) -> RequestId {
 }
 
 #[test]
-fn a_command_is_applied_once_and_answered_twice() {
+fn retry_returns_cached_response_without_reapplying() {
     let mut world = World::new();
     let again = create(&world, "app", ticket(1, 1));
     let another = create(&world, "app", ticket(2, 1));
@@ -47,7 +47,7 @@ fn a_command_is_applied_once_and_answered_twice() {
 }
 
 #[test]
-fn an_answer_is_kept_as_long_as_its_proposer_waits() {
+fn response_is_cached_while_proposer_waits() {
     let mut world = World::new();
     let slow = create(&world, "slow", ticket(1, 1));
     let mut index = world.state.index + 1;
@@ -84,7 +84,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
 }
 
 #[test]
-fn the_proposer_that_was_silent_longest_is_forgotten() {
+fn evicts_least_recently_active_proposer() {
     let mut world = World::new();
     for proposer in 1..1000 {
         let ticket = RequestId {

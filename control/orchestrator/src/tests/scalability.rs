@@ -207,7 +207,7 @@ fn the_work_for_one_service_does_not_grow_with_the_other_services() {
 }
 
 #[test]
-fn a_service_rests_although_the_plans_for_other_services_never_end() {
+fn idle_services_are_skipped_while_others_stay_busy() {
     let mut leader = Leader::new(NODES, 0);
     for number in 0..300 {
         let id = format!("idle{number}");
@@ -246,11 +246,11 @@ fn the_tasks_of_a_service_share_their_spec_also_after_a_snapshot() {
     let state = Leader::new(NODES, 3).world.state;
     let restored = snapshot::decode(&snapshot::encode(&state)).unwrap();
     for state in [state, restored] {
-        let places = state
+        let placements = state
             .tasks
             .values()
             .map(|task| (&raw const *task.spec, &raw const *task.service));
-        assert_eq!(BTreeSet::from_iter(places).len(), 3);
+        assert_eq!(BTreeSet::from_iter(placements).len(), 3);
     }
 }
 

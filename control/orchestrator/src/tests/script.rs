@@ -54,8 +54,8 @@ pub fn run(script: &str) -> String {
         if line.starts_with('#') {
             continue;
         }
-        for answer in run_line(&mut world, line).lines() {
-            transcript.push_str(&format!("    {answer}\n"));
+        for output in run_line(&mut world, line).lines() {
+            transcript.push_str(&format!("    {output}\n"));
         }
     }
     transcript
@@ -162,7 +162,7 @@ fn run_line(world: &mut World, line: &str) -> String {
 
 /// Returns the output of `skep explain`. `name` is a service, or a task's slot such as `web.1`.
 fn explained(world: &World, name: &str) -> String {
-    let told = match world.state.services.get(name) {
+    let explanations = match world.state.services.get(name) {
         Some(service) => explain::service(&world.state, service, world.now),
         None => {
             let mut tasks = world.state.tasks.values().collect::<Vec<_>>().into_iter().rev();
@@ -171,9 +171,9 @@ fn explained(world: &World, name: &str) -> String {
         }
     };
     let mut text = String::new();
-    for told in told {
-        text.push_str(&format!("{} [{}]\n", told.text, told.remedy));
-        for node in told.nodes {
+    for explanation in explanations {
+        text.push_str(&format!("{} [{}]\n", explanation.text, explanation.remedy));
+        for node in explanation.nodes {
             for reason in node.reasons {
                 text.push_str(&format!("  {}: {} [{}]\n", node.node, reason.text, reason.remedy));
             }

@@ -28,8 +28,8 @@ fn modes() -> Vec<ServiceMode> {
 
 proptest! {
     #[test]
-    fn an_update_keeps_its_rules(trial in any_scenario()) {
-        trial.run();
+    fn update_invariants_hold(case in any_scenario()) {
+        case.run();
     }
 
     /// A failed task is replaced until the restart attempts are used up. Draining or losing the task's node
@@ -83,13 +83,13 @@ proptest! {
 /// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The
 /// update must pause.
 #[test]
-fn the_last_place_is_watched_as_long_as_it_starts() {
-    let mut trial = Scenario::plain(2);
-    trial.courses = vec![
+fn last_slot_is_monitored_while_starting() {
+    let mut case = Scenario::plain(2);
+    case.courses = vec![
         scenario::TaskBehaviour::runs(),
         scenario::TaskBehaviour::FailsAfter(9),
     ];
-    assert_eq!(trial.run(), "paused");
+    assert_eq!(case.run(), "paused");
 }
 
 #[test]
@@ -99,12 +99,12 @@ fn a_single_replica_can_fail_an_update() {
         scenario::TaskBehaviour::FailsAfter(9),
         scenario::TaskBehaviour::ends(0),
     ] {
-        let mut trial = Scenario::plain(1);
-        trial.courses = vec![course];
-        assert_eq!(trial.run(), "paused");
+        let mut case = Scenario::plain(1);
+        case.courses = vec![course];
+        assert_eq!(case.run(), "paused");
         // The rollback's task has the old spec, and runs well.
-        trial.update.failure_action = FailureAction::Rollback as i32;
-        trial.courses.push(scenario::TaskBehaviour::runs());
-        assert_eq!(trial.run(), "rollback_completed");
+        case.update.failure_action = FailureAction::Rollback as i32;
+        case.courses.push(scenario::TaskBehaviour::runs());
+        assert_eq!(case.run(), "rollback_completed");
     }
 }

@@ -6,7 +6,7 @@ use skep_model::*;
 use super::world::*;
 
 #[test]
-fn only_users_are_in_each_other_s_way() {
+fn only_user_updates_cause_version_conflicts() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     let seen = world.state.nodes["n1"].clone();
@@ -35,7 +35,7 @@ fn only_users_are_in_each_other_s_way() {
 }
 
 #[test]
-fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
+fn update_after_concurrent_rollback_conflicts() {
     let mut world = World::new();
     let id = "s1".to_string();
     let spec = service_spec("web", 1);

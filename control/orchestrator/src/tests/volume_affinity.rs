@@ -4,10 +4,10 @@ use super::script::run;
 
 /// Runs a script in which `db` has run on `n1` before `n2` joined. Returns the output of the last command.
 fn after(options: &str, script: &str) -> String {
-    let begin = format!(
+    let setup = format!(
         "node add n1;service create db {options};settle;node add n2;service create load --constraint node.hostname==n1;settle"
     );
-    let transcript = run(&format!("{begin};{script}").replace(';', "\n"));
+    let transcript = run(&format!("{setup};{script}").replace(';', "\n"));
     let output = transcript
         .lines()
         .rev()
@@ -51,7 +51,7 @@ fn a_service_finds_its_data_after_it_had_no_task() {
 }
 
 #[test]
-fn a_task_that_only_reads_is_not_tied() {
+fn read_only_task_has_no_affinity() {
     let drained = "node drain n1;settle;show volumes";
     assert_eq!(after("--read data", drained), "db.1 on n2, data on n1");
     assert_eq!(
@@ -61,7 +61,7 @@ fn a_task_that_only_reads_is_not_tied() {
 }
 
 #[test]
-fn a_task_is_not_tied_if_its_node_finds_the_data_on_a_server() {
+fn task_with_remote_volume_has_no_affinity() {
     let drained = "node drain n1;settle;show volumes";
     assert_eq!(after("--volume nfs", drained), "db.1 on n2, data on ");
     assert_eq!(
@@ -83,7 +83,7 @@ fn start_first_stops_first_if_both_tasks_do_not_fit_on_the_node() {
 }
 
 #[test]
-fn a_leftover_of_the_same_name_cannot_become_the_valid_data() {
+fn stale_volume_with_same_name_cannot_become_valid() {
     let refusal = after(
         "--volume data",
         "node add n3;service rm db;settle;move start a data n2 n3",

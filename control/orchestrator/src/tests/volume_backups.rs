@@ -123,18 +123,20 @@ fn may_swap(world: &World) -> bool {
 }
 
 pub fn faults(world: &World) -> Vec<String> {
-    let facts = Observations {
+    let observations = Observations {
         now: world.now / SECOND,
         ..Observations::default()
     };
-    let all = find(&world.state, &facts).into_iter().map(|fault| fault.finding);
+    let all = find(&world.state, &observations)
+        .into_iter()
+        .map(|fault| fault.finding);
     all.filter(|finding| finding.id.starts_with("volume-"))
         .map(|finding| finding.text)
         .collect()
 }
 
 #[test]
-fn backups_follow_their_schedule_and_are_tried_again() {
+fn backups_follow_schedule_and_are_retried() {
     let mut world = with_database();
     let both = || vec![(Backup, "data,log".to_string())];
     assert_eq!((tick(&mut world), tick(&mut world)), (both(), vec![]));
@@ -161,7 +163,7 @@ fn backups_follow_their_schedule_and_are_tried_again() {
 }
 
 #[test]
-fn a_backup_that_nobody_makes_is_a_fault() {
+fn overdue_backup_is_a_health_issue() {
     let mut world = with_database();
     tick(&mut world);
     report(&mut world, "j1", Done);
@@ -175,7 +177,7 @@ fn a_backup_that_nobody_makes_is_a_fault() {
 }
 
 #[test]
-fn no_backup_runs_while_old_ones_are_removed() {
+fn no_backup_runs_during_prune() {
     let mut world = with_database();
     world.now += DAY;
     tick(&mut world);
@@ -189,7 +191,7 @@ fn no_backup_runs_while_old_ones_are_removed() {
 }
 
 #[test]
-fn a_removal_of_old_backups_gives_way_to_a_backup_that_has_waited() {
+fn prune_yields_to_waiting_backup() {
     let mut world = with_database();
     world.now += DAY;
     tick(&mut world);
@@ -224,7 +226,7 @@ fn only_a_node_with_work_gets_the_secrets() {
 }
 
 #[test]
-fn clusters_and_caches_are_left_out_with_a_reason() {
+fn clusters_and_caches_are_excluded_with_a_reason() {
     let mut world = world();
     create(&mut world, "store", &["members"], |spec| {
         spec.task.container.image = "etcd".to_string()

@@ -23,10 +23,10 @@ const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), (
 enum Event {
     Plan,
     /// The node receives its assignments.
-    Tell(&'static str),
+    Deliver(&'static str),
     Act(&'static str),
     /// The planner and all nodes take one step.
-    Turn,
+    Tick,
     Down(&'static str),
     Up(&'static str),
     Drain(&'static str),
@@ -44,9 +44,9 @@ fn event() -> impl Strategy<Value = Event> {
     let service = || 0..SERVICES.len();
     prop_oneof![
         6 => Just(Event::Plan),
-        6 => node().prop_map(Event::Tell),
+        6 => node().prop_map(Event::Deliver),
         6 => node().prop_map(Event::Act),
-        24 => Just(Event::Turn),
+        24 => Just(Event::Tick),
         1 => node().prop_map(Event::Down),
         4 => node().prop_map(Event::Up),
         1 => node().prop_map(Event::Drain),
@@ -109,16 +109,16 @@ impl Simulation {
             );
         }
         let hosts = NODES.map(|id| (id, Host::default())).into();
-        let mut trial = Simulation {
+        let mut sim = Simulation {
             world,
             hosts,
             truth: Disk::new(),
             started: 0,
         };
-        (0..SERVICES.len()).for_each(|number| trial.apply_event(&Event::CreateAgain(number)));
-        (0..4).for_each(|_| trial.apply_event(&Event::Turn));
-        assert_eq!(trial.truth.len(), 3);
-        trial
+        (0..SERVICES.len()).for_each(|number| sim.apply_event(&Event::CreateAgain(number)));
+        (0..4).for_each(|_| sim.apply_event(&Event::Tick));
+        assert_eq!(sim.truth.len(), 3);
+        sim
     }
 
     fn host(&mut self, id: &str) -> &mut Host {
@@ -133,16 +133,16 @@ impl Simulation {
                     self.world.apply(change);
                 }
             }
-            Event::Tell(id) if self.world.state.may_run(id) => {
+            Event::Deliver(id) if self.world.state.may_run(id) => {
                 let released = self.world.state.tasks.keys().cloned().collect();
                 self.host(id).items = self.world.items(id, &released);
             }
-            Event::Tell(_) => {}
+            Event::Deliver(_) => {}
             Event::Act(id) => self.act(id),
-            Event::Turn => {
+            Event::Tick => {
                 self.world.plan();
                 for id in NODES {
-                    self.apply_event(&Event::Tell(id));
+                    self.apply_event(&Event::Deliver(id));
                     self.apply_event(&Event::Act(id));
                 }
             }
@@ -352,7 +352,7 @@ impl Simulation {
     fn heal(&mut self) {
         NODES.into_iter().for_each(|id| self.apply_event(&Event::Up(id)));
         (0..SERVICES.len()).for_each(|number| self.apply_event(&Event::Scale(number, 1)));
-        (0..30).for_each(|_| self.apply_event(&Event::Turn));
+        (0..30).for_each(|_| self.apply_event(&Event::Tick));
         let state = &self.world.state;
         for of in state.volume_moves.values() {
             assert!(
@@ -377,39 +377,39 @@ proptest! {
 
     #[test]
     fn containers_write_only_to_the_valid_copy(events in prop::collection::vec(event(), 0..100)) {
-        let mut trial = Simulation::new();
-        events.iter().for_each(|event| trial.apply_event(event));
-        trial.heal();
+        let mut sim = Simulation::new();
+        events.iter().for_each(|event| sim.apply_event(event));
+        sim.heal();
     }
 }
 
 /// Shows that the simulated nodes can finish a move at all.
 #[test]
 fn a_move_without_faults_succeeds() {
-    let mut trial = Simulation::new();
-    trial.apply_event(&Event::Start("a", "n2"));
-    trial.heal();
-    assert_eq!(trial.world.state.volume_moves["m0"].phase(), MovePhase::Moved);
+    let mut sim = Simulation::new();
+    sim.apply_event(&Event::Start("a", "n2"));
+    sim.heal();
+    assert_eq!(sim.world.state.volume_moves["m0"].phase(), MovePhase::Moved);
     assert_eq!(
-        (trial.hosts["n2"].running.len(), trial.hosts["n1"].running.len()),
+        (sim.hosts["n2"].running.len(), sim.hosts["n1"].running.len()),
         (2, 1)
     );
-    assert_eq!(trial.hosts["n2"].disk["a"], trial.truth["a"]);
+    assert_eq!(sim.hosts["n2"].disk["a"], sim.truth["a"]);
 }
 
 #[test]
 fn a_task_that_has_never_had_a_node_follows_all_of_its_volumes() {
-    let mut trial = Simulation::new();
+    let mut sim = Simulation::new();
     for event in [
         Event::Drain("n1"),
         Event::CreateAgain(0),
-        Event::Turn,
-        Event::Turn,
+        Event::Tick,
+        Event::Tick,
         Event::Start("a", "n2"),
     ] {
-        trial.apply_event(&event);
+        sim.apply_event(&event);
     }
-    (0..10).for_each(|_| trial.apply_event(&Event::Turn));
-    assert_eq!(trial.world.state.volume_moves["m0"].volumes, ["a", "b"]);
-    assert_eq!(trial.hosts["n2"].running.len(), 2);
+    (0..10).for_each(|_| sim.apply_event(&Event::Tick));
+    assert_eq!(sim.world.state.volume_moves["m0"].volumes, ["a", "b"]);
+    assert_eq!(sim.hosts["n2"].running.len(), 2);
 }

@@ -79,7 +79,7 @@ fn both(state: VolumeState) -> [(&'static str, VolumeState); 2] {
 }
 
 #[test]
-fn volumes_that_vanish_are_restored_only_for_a_task_and_that_is_reported() {
+fn missing_volumes_are_restored_on_demand_and_reported() {
     let mut world = saved();
     assert_eq!(sources(&world, "n1"), [VolumeSource::Wait; 2]);
     scan(&mut world, "n1", &both(VolumeState::Missing), Vec::new());
@@ -131,7 +131,7 @@ fn one_of_two_volumes_is_not_restored_alone() {
 }
 
 #[test]
-fn data_under_a_running_task_cannot_be_chosen_away() {
+fn choosing_data_is_refused_while_task_runs() {
     let refused = choose(&mut saved(), "data", Choice::Empty).unwrap();
     assert!(
         refused.message.contains("service db runs on these volumes"),

@@ -88,11 +88,11 @@ fn copies(world: &World) -> Vec<String> {
 }
 
 fn faults(world: &World) -> String {
-    let facts = Observations {
+    let observations = Observations {
         now: world.now / SECOND,
         ..Observations::default()
     };
-    let found = find(&world.state, &facts)
+    let found = find(&world.state, &observations)
         .into_iter()
         .filter(|fault| fault.finding.id.starts_with("volume-"));
     found.map(|fault| format!("{:?}\n", fault.finding)).collect()
@@ -151,7 +151,7 @@ fn label(name: &'static str, value: &'static str) -> impl FnOnce(&mut ServiceSpe
 }
 
 #[test]
-fn linked_volumes_have_one_copy_and_only_its_two_nodes_know() {
+fn linked_volumes_share_one_replication_assigned_to_two_nodes() {
     let world = world(|_| ());
     assert_eq!(
         (copies(&world), faults(&world)),
@@ -166,20 +166,20 @@ fn linked_volumes_have_one_copy_and_only_its_two_nodes_know() {
 }
 
 #[test]
-fn clusters_caches_and_labelled_services_are_left_out_with_a_reason() {
+fn clusters_caches_and_labelled_services_are_excluded() {
     let reason = |world: World| {
         assert_eq!(copies(&world), Vec::<String>::new());
         policy::groups_on_node(&world.state, "n1")[0].no_standby_reason()
     };
     assert!(
-        reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("copies its own data")
+        reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("replicates its own data")
     );
     assert!(reason(world(label(labels::REPLICATION, "off"))).contains("skep.volume.replication=off"));
     assert!(reason(world(label("skep.volume.affinity", "false"))).contains("affinity=false"));
 }
 
 #[test]
-fn a_copy_outlives_its_service_by_a_day_and_its_source_by_any_time() {
+fn standby_outlives_service_by_a_day_and_source_indefinitely() {
     let mut world = world(|_| ());
     accept(
         &mut world,
@@ -199,7 +199,7 @@ fn a_copy_outlives_its_service_by_a_day_and_its_source_by_any_time() {
 }
 
 #[test]
-fn switching_off_removes_a_copy_unless_its_source_is_down() {
+fn disabling_removes_standby_unless_source_is_down() {
     let mut world = world(|_| ());
     world.set_state("n1", NodeState::Down);
     (0..2).for_each(|_| set_interval(&mut world, 0));
@@ -210,7 +210,7 @@ fn switching_off_removes_a_copy_unless_its_source_is_down() {
 }
 
 #[test]
-fn a_standby_that_stays_away_is_replaced_only_when_the_new_copy_is_complete() {
+fn absent_standby_is_kept_until_replacement_is_complete() {
     let mut world = world(|_| ());
     world.set_state("n2", NodeState::Down);
     world.now += 6 * MINUTE;
@@ -232,7 +232,7 @@ fn a_standby_that_stays_away_is_replaced_only_when_the_new_copy_is_complete() {
 }
 
 #[test]
-fn a_restarted_standby_keeps_its_recovery_points_and_their_list_is_bounded() {
+fn recovery_points_survive_restart_and_are_bounded() {
     let mut world = world(|_| ());
     for _ in 0..1600 {
         world.now += 10 * SECOND;
@@ -256,7 +256,7 @@ fn a_restarted_standby_keeps_its_recovery_points_and_their_list_is_bounded() {
 }
 
 #[test]
-fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
+fn failover_starts_task_on_standby_and_reports_retained_data() {
     let mut world = world(|_| ());
     assert!(
         failover::propose(&world.state, "n1", &["data".into()])
@@ -339,7 +339,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
 }
 
 #[test]
-fn a_source_that_is_back_before_the_decision_keeps_its_task_and_its_copy() {
+fn failover_aborts_if_source_returns_before_decision() {
     let mut world = world(|_| ());
     world.set_state("n1", NodeState::Down);
     world.settle();
@@ -352,7 +352,7 @@ fn a_source_that_is_back_before_the_decision_keeps_its_task_and_its_copy() {
 }
 
 #[test]
-fn a_pinned_service_has_a_copy_but_does_not_fail_over() {
+fn pinned_service_replicates_but_does_not_fail_over() {
     let mut world = world(|spec| {
         spec.task.placement.get_or_insert_default().constraints = vec!["node.hostname==n1".into()]
     });
@@ -366,7 +366,7 @@ fn a_pinned_service_has_a_copy_but_does_not_fail_over() {
 }
 
 #[test]
-fn only_the_votes_of_both_witnesses_start_a_fail_over_and_the_lost_lease_stays_for_its_node() {
+fn failover_needs_both_witness_votes_and_keeps_revoked_lease() {
     let mut world = world(label(labels::FAILOVER, "5m"));
     let id = world.state.volume_leases.keys().next().unwrap().clone();
     let report = |world: &mut World, node_id: &str, epoch| {
@@ -419,7 +419,7 @@ fn only_the_votes_of_both_witnesses_start_a_fail_over_and_the_lost_lease_stays_f
 }
 
 #[test]
-fn a_standby_that_is_back_with_an_old_copy_does_not_displace_the_new_one() {
+fn stale_standby_does_not_displace_new_one() {
     let mut world = world(|_| ());
     world.set_state("n2", NodeState::Down);
     world.now += 60 * MINUTE;
@@ -451,7 +451,7 @@ fn a_standby_that_is_back_with_an_old_copy_does_not_displace_the_new_one() {
 }
 
 #[test]
-fn a_copy_that_was_old_when_its_source_died_takes_over_only_by_hand() {
+fn stale_standby_needs_manual_failover() {
     for (silence, is_automatic) in [(5 * MINUTE, false), (59 * MINUTE, true)] {
         let mut world = world(label(labels::FAILOVER, "5m"));
         let id = world.state.volume_leases.keys().next().unwrap().clone();
@@ -473,14 +473,14 @@ fn a_copy_that_was_old_when_its_source_died_takes_over_only_by_hand() {
         lead(&mut world);
         assert_eq!(world.state.volume_moves.len(), usize::from(is_automatic));
         assert_eq!(
-            faults(&world).contains("too old to take over by itself"),
+            faults(&world).contains("too old for automatic failover"),
             !is_automatic
         );
     }
 }
 
 #[test]
-fn workers_alone_can_renew_a_lease_and_no_witness_has_the_key_of_another() {
+fn workers_can_renew_lease_and_witness_keys_are_distinct() {
     let mut world = world(label(labels::FAILOVER, "5m"));
     let witnesses = |world: &World| {
         world
@@ -537,7 +537,7 @@ fn a_dead_source_is_not_removed_while_its_standby_reboots() {
 }
 
 #[test]
-fn a_copy_that_a_label_asked_for_outlives_the_service_by_a_day() {
+fn label_requested_standby_outlives_service_by_a_day() {
     let mut world = world(label(labels::REPLICATION, "on"));
     set_interval(&mut world, 0);
     accept(
@@ -556,7 +556,7 @@ fn a_copy_that_a_label_asked_for_outlives_the_service_by_a_day() {
 }
 
 #[test]
-fn the_history_stays_for_a_day_when_a_service_gets_another_volume() {
+fn history_is_kept_for_a_day_after_volume_is_added() {
     let mut world = world(|_| ());
     update(&mut world, |spec| {
         let mounts = &mut spec.task.container.mounts;
@@ -575,7 +575,7 @@ fn the_history_stays_for_a_day_when_a_service_gets_another_volume() {
 }
 
 #[test]
-fn a_copy_from_the_future_ages_like_any_other() {
+fn recovery_point_with_future_timestamp_ages_normally() {
     let mut world = world(|_| ());
     let id = world.state.volume_replications.keys().next().unwrap().clone();
     let status = ReplicationStatus {

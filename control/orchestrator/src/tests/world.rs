@@ -108,11 +108,11 @@ impl World {
     pub fn next_plan(&mut self) -> Plan {
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
-        let (whole, _) = self.plan_after(&SkipCache::default());
-        assert_eq!(plan, whole);
+        let (full_plan, _) = self.plan_after(&SkipCache::default());
+        assert_eq!(plan, full_plan);
         self.next_id = next_id;
         self.rest.record(Arc::new(self.state.clone()), &plan);
-        whole
+        full_plan
     }
 
     /// Returns the plan and the number of the last id that was generated.

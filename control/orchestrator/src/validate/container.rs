@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_that_no_node_can_make_is_the_tasks_to_tell() {
+    fn mount_validation_rejects_duplicates_and_defers_node_errors() {
         let mount = |kind: MountKind, source: &str, target: &str| Mount {
             kind: kind.into(),
             source: source.into(),

@@ -99,7 +99,7 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
 /// standby node.
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
-        lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
+        lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no standby", record.name))?;
     let mut group_volumes = VolumeGroup::for_volume(state, record).volumes.into_iter();
     if !state.is_ready(&record.node_id)
         || group_volumes.any(|volume| volume.state() == VolumeState::Unreadable)
@@ -110,7 +110,7 @@ fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Resul
     }
     if !state.may_run(&replication.to) {
         return Err(format!(
-            "{} has the copy, and is down",
+            "{} is the standby, and is down",
             state.name_of_node(&replication.to)
         ));
     }

@@ -210,7 +210,7 @@ impl MoveGroup<'_> {
             let name = &task.service.name;
             let label = bind_mounts::LABEL;
             return Some(format!(
-                "service {name} mounts the same files, but its label {label} does not name the same folder"
+                "service {name} mounts the same files, but its label {label} does not name the same directory"
             ));
         }
         if let Some(reason) = self

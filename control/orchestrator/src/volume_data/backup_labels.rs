@@ -67,7 +67,7 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
         Some(format!("service {name} has the label {label}=off"))
     } else if is_excluded_cluster(spec) {
         Some(format!(
-            "service {name} is a cluster that copies its own data, and an old copy could break it"
+            "service {name} is a cluster that replicates its own data, and an old copy could break it"
         ))
     } else if requested.is_empty() && get(spec, AFFINITY_LABEL) == "false" {
         Some(format!(
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_are_known_by_image_or_option() {
+    fn detects_clusters_by_image_or_option() {
         let is_cluster = |image: &str, argument: &str, label: &str| {
             let mut spec = ServiceSpec::default();
             spec.task.container.image = image.to_string();

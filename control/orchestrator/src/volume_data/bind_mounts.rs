@@ -67,7 +67,7 @@ pub fn check_path(path: &str) -> Result<(), String> {
     let is_too_high = components.len() < 2 || components[0] == "home" && components.len() < 3;
     match is_too_high {
         true => Err(format!(
-            "{path} is a top-level folder or a home: name a folder inside it"
+            "{path} is a top-level directory or a home: name a directory inside it"
         )),
         false => Ok(()),
     }
@@ -82,7 +82,7 @@ pub fn check_label(spec: &ServiceSpec) -> Result<(), String> {
         }
         if let Some(outer) = from_labels(&spec.labels).find(|outer| *outer != dir && is_within(dir, outer)) {
             return Err(format!(
-                "label {LABEL}: {dir} lies inside {outer}; name only {outer}"
+                "label {LABEL}: {dir} is inside {outer}; name only {outer}"
             ));
         }
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_folders_cannot_be_named() {
+    fn rejects_system_directories() {
         for path in [
             "/srv/db",
             "/opt/shop/data",
@@ -134,7 +134,7 @@ mod tests {
         assert!(
             check("/srv/shop, /srv/shop/db")
                 .unwrap_err()
-                .contains("lies inside")
+                .contains("is inside")
         );
         assert!(check("/").is_err());
     }

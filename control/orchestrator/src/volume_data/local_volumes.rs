@@ -250,7 +250,7 @@ pub struct NodeExclusion {
 /// Returns the nodes on which the task would find partial or stale data.
 ///
 /// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that,
-/// the node with the invalid copy stays excluded until it reports that the copy has been set aside or
+/// the node with the invalid copy stays excluded until it reports that the copy has been retained or
 /// removed. A node is also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests of the look-up rules, and the properties that hold for every table.
+//! Tests of the lookup rules, and the properties that hold for every table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -78,7 +78,7 @@ fn the_first_network_of_the_client_wins() {
 }
 
 #[test]
-fn a_network_may_be_named_and_may_have_dots() {
+fn resolves_names_qualified_by_network() {
     assert_eq!(
         resolve("10.0.1.3", "web.App", QueryKind::A),
         addresses(&["10.0.1.2"])
@@ -98,7 +98,7 @@ fn a_network_may_be_named_and_may_have_dots() {
 }
 
 #[test]
-fn another_networks_names_are_invisible() {
+fn names_of_other_networks_are_invisible() {
     assert_eq!(
         resolve("10.0.2.7", "tasks.web", QueryKind::A),
         LookupResult::NxDomain
@@ -127,7 +127,7 @@ fn other_record_types_of_a_known_name_are_forwarded_except_on_internal_networks(
 }
 
 #[test]
-fn strangers_are_refused_and_only_outward_clients_forward() {
+fn refuses_unknown_clients_and_forwards_only_for_external_networks() {
     assert_eq!(resolve("10.9.9.9", "web", QueryKind::A), LookupResult::Refused);
     assert_eq!(
         resolve("10.0.1.3", "example.com", QueryKind::A),
@@ -148,7 +148,7 @@ fn an_ipv4_mapped_client_is_the_ipv4_client() {
 }
 
 #[test]
-fn an_address_has_its_name_in_the_clients_networks_only() {
+fn reverse_lookup_is_limited_to_client_networks() {
     let query = TableQuery::Reverse(ip("10.0.1.3"));
     assert_eq!(
         lookup(&table(), ip("10.0.1.3"), &query, 0),
@@ -165,12 +165,12 @@ fn every_task_comes_first_about_equally_often() {
     let mut first: BTreeMap<IpAddr, usize> = BTreeMap::new();
     // Uses only even rotation counters, because a resolver that always queries A and AAAA together sees no
     // others.
-    for turn in (0..4000).step_by(2) {
+    for seed in (0..4000).step_by(2) {
         let query = TableQuery::Name {
             name: "tasks.web".into(),
             kind: QueryKind::A,
         };
-        let LookupResult::Addresses(all) = lookup(&table(), ip("10.0.1.3"), &query, turn) else {
+        let LookupResult::Addresses(all) = lookup(&table(), ip("10.0.1.3"), &query, seed) else {
             panic!("no addresses");
         };
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 4);
@@ -230,11 +230,11 @@ fn any_kind() -> impl Strategy<Value = QueryKind> {
 
 proptest! {
     #[test]
-    fn only_what_the_clients_networks_hold(
-        table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, turn: u64,
+    fn results_come_only_from_client_networks(
+        table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, seed: u64,
     ) {
         let from = IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
-        let got = lookup(&table, from, &TableQuery::Name { name: name.clone(), kind }, turn);
+        let got = lookup(&table, from, &TableQuery::Name { name: name.clone(), kind }, seed);
         match (table.clients.get(&from), got) {
             (None, got) => prop_assert_eq!(got, LookupResult::Refused),
             (Some(client), LookupResult::Addresses(got)) => {
@@ -256,19 +256,19 @@ proptest! {
     }
 
     #[test]
-    fn case_makes_no_difference(
-        table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, turn: u64,
+    fn lookup_ignores_case(
+        table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, seed: u64,
     ) {
         let from = IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
         let upper = TableQuery::Name { name: name.to_uppercase(), kind };
         let lower = TableQuery::Name { name, kind };
-        prop_assert_eq!(lookup(&table, from, &upper, turn), lookup(&table, from, &lower, turn));
+        prop_assert_eq!(lookup(&table, from, &upper, seed), lookup(&table, from, &lower, seed));
     }
 
     #[test]
-    fn any_name_at_all_is_answered(table in any_table(), name in ".*", kind in any_kind(), turn: u64) {
+    fn lookup_never_panics(table in any_table(), name in ".*", kind in any_kind(), seed: u64) {
         for client in table.clients.keys() {
-            lookup(&table, *client, &TableQuery::Name { name: name.clone(), kind }, turn);
+            lookup(&table, *client, &TableQuery::Name { name: name.clone(), kind }, seed);
         }
     }
 }

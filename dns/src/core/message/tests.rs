@@ -54,7 +54,7 @@ fn exchange(table: &Table, message: &Message, transport: Transport) -> Message {
 }
 
 #[test]
-fn an_address_comes_with_its_question_and_a_short_ttl() {
+fn address_response_has_question_and_short_ttl() {
     let message = exchange(&table(1), &query("WeB.", RecordType::A, None), Transport::Udp);
     assert_eq!(message.metadata.id, 4711);
     assert_eq!(message.queries[0].name().to_ascii(), "WeB.");
@@ -65,7 +65,7 @@ fn an_address_comes_with_its_question_and_a_short_ttl() {
 }
 
 #[test]
-fn other_types_of_a_known_name_are_empty_but_no_error() {
+fn other_types_of_known_name_return_no_data() {
     for kind in [RecordType::AAAA, RecordType::MX] {
         let message = exchange(&table(1), &query("web.", kind, Some(4096)), Transport::Udp);
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
@@ -74,7 +74,7 @@ fn other_types_of_a_known_name_are_empty_but_no_error() {
 }
 
 #[test]
-fn a_pointer_names_the_network() {
+fn ptr_record_includes_network_name() {
     let message = exchange(
         &table(1),
         &query("1.0.0.10.in-addr.arpa.", RecordType::PTR, None),
@@ -87,7 +87,7 @@ fn a_pointer_names_the_network() {
 }
 
 #[test]
-fn a_large_answer_is_cut_to_the_clients_limit() {
+fn large_response_is_truncated_to_client_limit() {
     let table = table(200);
     for (payload, limit) in [
         (None, 512),
@@ -116,7 +116,7 @@ fn a_large_answer_is_cut_to_the_clients_limit() {
 }
 
 #[test]
-fn what_is_not_a_plain_query_gets_its_code() {
+fn unsupported_queries_get_error_codes() {
     let table = table(1);
     let mut update = query("web.", RecordType::A, None);
     update.metadata.op_code = OpCode::Notify;
@@ -156,10 +156,10 @@ fn what_is_not_a_plain_query_gets_its_code() {
 }
 
 #[test]
-fn a_stranger_is_refused() {
+fn unknown_client_is_refused() {
     let bytes = query("web.", RecordType::A, None).to_vec().unwrap();
-    let stranger = IpAddr::from(Ipv4Addr::new(10, 0, 0, 2));
-    let message = reply(respond(&table(1), stranger, &bytes, Transport::Udp, 0));
+    let unknown = IpAddr::from(Ipv4Addr::new(10, 0, 0, 2));
+    let message = reply(respond(&table(1), unknown, &bytes, Transport::Udp, 0));
     assert_eq!(message.metadata.response_code, ResponseCode::Refused);
     assert!(message.answers.is_empty());
 }
@@ -182,7 +182,7 @@ fn a_compression_loop_is_malformed() {
 }
 
 #[test]
-fn a_relayed_answer_keeps_the_clients_case_and_id() {
+fn relayed_response_keeps_client_case_and_id() {
     let request = query("Example.COM.", RecordType::A, Some(1232)).to_vec().unwrap();
     let Action::Forward(request) = respond(&table(1), CLIENT, &request, Transport::Udp, 0) else {
         panic!("not forwarded");
@@ -223,12 +223,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn any_bytes_get_a_fitting_reply_or_none(
+    fn arbitrary_input_gets_valid_reply_or_none(
         bytes in prop_oneof![proptest::collection::vec(any::<u8>(), 0..600), damaged()],
-        udp: bool, turn: u64,
+        udp: bool, seed: u64,
     ) {
         let transport = if udp { Transport::Udp } else { Transport::Tcp };
-        match respond(&table(120), CLIENT, &bytes, transport, turn) {
+        match respond(&table(120), CLIENT, &bytes, transport, seed) {
             Action::Ignore => prop_assert!(bytes.len() < HEADER_LEN || bytes[2] & 0x80 != 0),
             Action::Reply(reply) => {
                 prop_assert_eq!(&reply[..2], &bytes[..2]);

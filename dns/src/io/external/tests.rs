@@ -15,7 +15,7 @@ use crate::zones::{Entry, Zones};
 const ZONE: &str = "swarm.example.lan";
 const CLIENT: [u8; 4] = [127, 0, 9, 1];
 
-fn answers() -> Arc<Responder> {
+fn new_responder() -> Arc<Responder> {
     let mut zones = Zones::default();
     zones.add_zone(ZONE);
     let entry = Entry {
@@ -46,10 +46,10 @@ async fn query_succeeds(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> b
 }
 
 /// Sends a datagram `count` times, and returns the responses.
-async fn flood(answers: &Responder, client: SocketAddr, datagram: &[u8], count: usize) -> Vec<Vec<u8>> {
+async fn flood(responder: &Responder, client: SocketAddr, datagram: &[u8], count: usize) -> Vec<Vec<u8>> {
     let mut responses = Vec::new();
     for _ in 0..count {
-        responses.extend(answers.reply_udp(client, datagram).await);
+        responses.extend(responder.reply_udp(client, datagram).await);
     }
     responses
 }
@@ -61,15 +61,15 @@ async fn connect(client: [u8; 4], server: SocketAddr) -> TcpStream {
 }
 
 fn certificate() -> (Arc<ServerConfig>, TlsConnector) {
-    let made = rcgen::generate_simple_self_signed([ZONE.to_string()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let generated = rcgen::generate_simple_self_signed([ZONE.to_string()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
     let provider = Arc::new(default_provider());
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let server = server.with_safe_default_protocol_versions().unwrap();
-    let chain = vec![made.cert.der().clone()];
+    let chain = vec![generated.cert.der().clone()];
     let server = server.with_no_client_auth().with_single_cert(chain, key);
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(generated.cert.der().clone()).unwrap();
     let client = ClientConfig::builder_with_provider(provider);
     let client = client.with_safe_default_protocol_versions().unwrap();
     let client = client.with_root_certificates(roots).with_no_client_auth();
@@ -77,7 +77,7 @@ fn certificate() -> (Arc<ServerConfig>, TlsConnector) {
 }
 
 #[tokio::test]
-async fn idle_connections_from_a_whole_network_keep_nobody_out() {
+async fn idle_connections_from_one_network_do_not_block_clients() {
     let any = |kind| bind(([127, 0, 0, 1], 0).into(), kind).unwrap();
     let sockets = Sockets {
         udp: any(Type::DGRAM).into(),
@@ -86,14 +86,14 @@ async fn idle_connections_from_a_whole_network_keep_nobody_out() {
     };
     let [tcp, tls] = [&sockets.tcp, &sockets.tls].map(|listener| listener.local_addr().unwrap());
     let (config, connector) = certificate();
-    let answers = answers();
-    let _server = sockets.serve(&answers, config).unwrap();
+    let responder = new_responder();
+    let _server = sockets.serve(&responder, config).unwrap();
     let mut early = connect(CLIENT, tcp).await;
     assert!(query_succeeds(&mut early).await);
     // Most permits are taken without a socket, to stay within the usual limit of open files.
     let flooder = |n: usize| [127, 0, 1, (n % 250) as u8 + 1];
-    let take = |n| answers.slots.acquire(flooder(n).into());
-    let taken: Vec<FairPermit> = (0..CONNECTION_LIMITS.max_total).map(take).collect();
+    let take = |n| responder.slots.acquire(flooder(n).into());
+    let permits: Vec<FairPermit> = (0..CONNECTION_LIMITS.max_total).map(take).collect();
     let mut idle = Vec::new();
     for n in 0..40 {
         idle.push(connect(flooder(n), [tcp, tls][n % 2]).await);
@@ -103,49 +103,54 @@ async fn idle_connections_from_a_whole_network_keep_nobody_out() {
     let late = connector.connect(name, connect(CLIENT, tls).await).await;
     assert!(query_succeeds(&mut late.unwrap()).await);
     assert!(query_succeeds(&mut early).await);
-    assert!(taken.iter().filter(|place| place.is_evicted()).count() >= idle.len());
+    assert!(permits.iter().filter(|permit| permit.is_evicted()).count() >= idle.len());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_is_answered_by_tcp_however_many_datagrams_bear_its_address() {
-    let answers = answers();
+async fn spoofed_udp_flood_does_not_block_tcp_queries() {
+    let responder = new_responder();
     let client = SocketAddr::from((CLIENT, 4000));
     let question = question();
-    let replies = flood(&answers, client, &question, 1200).await.into_iter();
-    let (whole, short): (Vec<_>, Vec<_>) = replies.partition(|reply| is_expected_response(reply));
-    assert_eq!((whole.len(), short.len()), (1000, 100));
-    assert!(Message::from_vec(&short[0]).unwrap().metadata.truncation);
-    assert!(short[0].len() <= question.len());
+    let replies = flood(&responder, client, &question, 1200).await.into_iter();
+    let (complete, truncated): (Vec<_>, Vec<_>) = replies.partition(|reply| is_expected_response(reply));
+    assert_eq!((complete.len(), truncated.len()), (1000, 100));
+    assert!(Message::from_vec(&truncated[0]).unwrap().metadata.truncation);
+    assert!(truncated[0].len() <= question.len());
     let (ours, mut theirs) = tokio::io::duplex(4096);
     let connection = Connection {
-        responder: &answers,
+        responder: &responder,
         client: client.ip(),
-        slot: &answers.slots.acquire(client.ip()),
+        slot: &responder.slots.acquire(client.ip()),
     };
     let start = Instant::now();
-    let asking = async {
+    let querying = async {
         for _ in 0..1200 {
             assert!(query_succeeds(&mut theirs).await);
         }
     };
     tokio::select! {
         ended = connection.serve_queries(ours) => panic!("{ended:?}"),
-        () = asking => assert!(start.elapsed() >= THROTTLE_DELAY, "the client was not slowed down"),
+        () = querying => assert!(start.elapsed() >= THROTTLE_DELAY, "the client was not slowed down"),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_datagram_starts_a_loop_or_escapes_the_quota() {
-    let answers = answers();
-    let from = async |port: u16, bytes: &[u8]| answers.reply_udp((CLIENT, port).into(), bytes).await;
+    let responder = new_responder();
+    let from = async |port: u16, bytes: &[u8]| responder.reply_udp((CLIENT, port).into(), bytes).await;
     let error = from(4000, &[0; 12]).await.unwrap();
     assert!(is_format_error(&error));
-    assert_eq!(from(4000, &error).await, None, "a reply is answered");
+    assert_eq!(from(4000, &error).await, None, "a reply triggers a reply");
     assert_eq!(
         from(19, b"0123456789:;<=>?@ABCDEFG").await,
         None,
-        "chargen is answered"
+        "chargen gets a reply"
     );
     assert!(is_expected_response(&from(53, &question()).await.unwrap()));
-    assert!(flood(&answers, (CLIENT, 4000).into(), &[0; 12], 3000).await.len() < 1000);
+    assert!(
+        flood(&responder, (CLIENT, 4000).into(), &[0; 12], 3000)
+            .await
+            .len()
+            < 1000
+    );
 }

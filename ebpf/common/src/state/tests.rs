@@ -32,45 +32,45 @@ fn task(flow: &mut FlowValue, flags: u8, acknowledged: u32) {
     from_task(flow, &segment(flags, TASK, acknowledged));
 }
 
-fn answered() -> FlowValue {
+fn replied() -> FlowValue {
     let mut flow = value(0, 0);
     from_task(&mut flow, &segment(TCP_SYN | TCP_ACK, TASK - 1, CLIENT));
     flow
 }
 
 fn open() -> FlowValue {
-    let mut flow = answered();
+    let mut flow = replied();
     assert!(from_client(&mut flow, &segment(TCP_ACK, CLIENT, TASK), false));
     assert_eq!(lifetime_s(TCP, &flow), DAY);
     flow
 }
 
 #[test]
-fn only_the_tasks_own_number_establishes() {
+fn only_ack_of_task_sequence_number_establishes() {
     for flags in 0..=u8::MAX {
         for acknowledged in [0, TASK - 1, TASK + 1] {
-            let mut flow = answered();
+            let mut flow = replied();
             from_client(&mut flow, &segment(flags, CLIENT, acknowledged), false);
             // The task's responses to such packets.
             task(&mut flow, TCP_ACK, CLIENT);
             assert!(lifetime_s(TCP, &flow) <= 30, "{flags:#x} {acknowledged}");
         }
-        let mut flow = answered();
+        let mut flow = replied();
         client(&mut flow, flags, CLIENT);
         let acknowledges = flags & (TCP_SYN | TCP_RST | TCP_ACK) == TCP_ACK;
         assert_eq!(is_established(&flow), acknowledges, "{flags:#x}");
 
-        let mut unanswered = value(0, 0);
-        from_client(&mut unanswered, &segment(flags, CLIENT, 0), false);
-        task(&mut unanswered, TCP_ACK, CLIENT);
-        from_client(&mut unanswered, &segment(flags, CLIENT, 0), false);
-        assert!(!is_established(&unanswered), "{flags:#x}");
+        let mut unreplied = value(0, 0);
+        from_client(&mut unreplied, &segment(flags, CLIENT, 0), false);
+        task(&mut unreplied, TCP_ACK, CLIENT);
+        from_client(&mut unreplied, &segment(flags, CLIENT, 0), false);
+        assert!(!is_established(&unreplied), "{flags:#x}");
     }
 }
 
 #[test]
-fn data_of_the_task_establishes() {
-    let mut flow = answered();
+fn task_data_establishes_flow() {
+    let mut flow = replied();
     let data = Segment {
         has_data: true,
         ..segment(TCP_ACK, 5, CLIENT)
@@ -81,7 +81,7 @@ fn data_of_the_task_establishes() {
 
 #[test]
 fn forged_packets_do_not_spoil_a_handshake() {
-    let mut flow = answered();
+    let mut flow = replied();
     client(&mut flow, TCP_RST, 1);
     task(&mut flow, TCP_RST, 0);
     client(&mut flow, TCP_ACK, CLIENT);
@@ -108,9 +108,9 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
 
 #[test]
 fn an_unexpected_fin_counts_when_the_task_closes() {
-    let mut wary = open();
-    client(&mut wary, TCP_RST, 1 << 30);
-    for (mut flow, ahead) in [(open(), 4 * MAX_AHEAD), (wary, 100)] {
+    let mut strict = open();
+    client(&mut strict, TCP_RST, 1 << 30);
+    for (mut flow, ahead) in [(open(), 4 * MAX_AHEAD), (strict, 100)] {
         let end = CLIENT.wrapping_add(ahead);
         client(&mut flow, TCP_FIN | TCP_ACK, end);
         task(&mut flow, TCP_ACK, end.wrapping_add(1));
@@ -126,11 +126,11 @@ fn a_new_connection_inherits_nothing() {
     client(&mut flow, TCP_FIN | TCP_ACK, CLIENT);
     client(&mut flow, TCP_RST, 1 << 30);
     from_task(&mut flow, &segment(TCP_SYN | TCP_ACK, TASK - 1, CLIENT));
-    assert_eq!(flow, answered());
+    assert_eq!(flow, replied());
 }
 
 #[test]
-fn a_reset_with_the_expected_number_ends_a_flow_unless_the_task_goes_on() {
+fn expected_reset_ends_flow_unless_task_continues() {
     let mut flow = open();
     let mut sent = CLIENT;
     let mut writes = 0;
@@ -150,7 +150,7 @@ fn a_reset_with_the_expected_number_ends_a_flow_unless_the_task_goes_on() {
 }
 
 #[test]
-fn a_stranger_has_one_guess() {
+fn off_path_attacker_gets_one_guess() {
     for (flags, life_s) in [(TCP_RST, 3 * 3600), (TCP_FIN | TCP_ACK, DAY)] {
         let mut flow = open();
         for guess in (1 << 20..=u32::MAX).step_by(4093).chain(0..1 << 20) {
@@ -168,14 +168,14 @@ fn a_stranger_has_one_guess() {
 }
 
 #[test]
-fn a_genuine_client_needs_no_number() {
+fn genuine_client_needs_no_sequence_check() {
     let mut flow = open();
     from_client(&mut flow, &segment(TCP_RST, 1 << 30, 0), true);
     assert!(is_closed(&flow));
 }
 
 #[test]
-fn the_last_acknowledgement_is_told_from_another_connections() {
+fn final_ack_is_distinguished_from_other_connections() {
     let closed = |sequence| FlowValue {
         sequence,
         ..value(SEEN | FIN, SEEN | FIN)
@@ -203,7 +203,7 @@ fn the_last_acknowledgement_is_told_from_another_connections() {
 }
 
 #[test]
-fn udp_lives_longer_once_answered() {
+fn udp_flow_lives_longer_after_reply() {
     assert_eq!(lifetime_s(17, &value(SEEN, 0)), 30);
     assert_eq!(lifetime_s(17, &value(SEEN, SEEN)), 120);
 }

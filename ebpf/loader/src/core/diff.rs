@@ -27,7 +27,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn applying_the_difference_gives_what_was_wanted(actual: BTreeMap<u8, u8>, desired: BTreeMap<u8, u8>) {
+        fn applying_diff_yields_desired_state(actual: BTreeMap<u8, u8>, desired: BTreeMap<u8, u8>) {
             let (written, removed) = diff(&actual, &desired);
             let mut result = actual.clone();
             result.extend(written);
@@ -38,7 +38,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_differs_from_itself(actual: BTreeMap<u8, u8>) {
+        fn diff_of_equal_maps_is_empty(actual: BTreeMap<u8, u8>) {
             let (written, removed) = diff(&actual, &actual);
             prop_assert!(written.is_empty() && removed.is_empty());
         }

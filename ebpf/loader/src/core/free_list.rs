@@ -71,7 +71,7 @@ mod tests {
     /// Each update of a service moves its list. Many small lists must not end up scattered over the whole
     /// array.
     #[test]
-    fn updates_of_small_services_leave_room_for_a_large_one() {
+    fn small_list_updates_leave_space_for_large_list() {
         let mut used: Vec<(u32, u32)> = (0..100).map(|number| (number * 3, 3)).collect();
         for update in 0..2000_u32 {
             let length = 1 + update % 5;

@@ -77,7 +77,7 @@ mod tests {
     use crate::tables::{IngressEntry, UplinkEntry};
 
     #[test]
-    fn all_addresses_lead_to_the_mesh_and_dedicated_ones_to_their_own() {
+    fn addresses_map_to_mesh_and_dedicated_ones_to_themselves() {
         let mesh = Ipv4Addr::new(169, 254, 1, 1);
         let ip = |last| IpAddr::from([192, 0, 2, last]);
         let ingress = |last, dedicated| IngressEntry {

@@ -159,7 +159,7 @@ fn set_flags(contents: &mut Contents) {
     }
 }
 
-/// Converts the networks to prefixes. A look-up finds only the longest prefix, so each prefix also gets the
+/// Converts the networks to prefixes. A lookup finds only the longest prefix, so each prefix also gets the
 /// ports of the networks that contain it.
 fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks {
     let mut entries = EgressNetworks::new();

@@ -23,9 +23,9 @@ pub enum PublishError {
     Rows(u8),
     #[error("a service can have {} tasks at most", rows::MAX_TASKS)]
     TooManyTasks,
-    #[error("no room is left in the table of ports")]
+    #[error("the port table is full")]
     PortTableFull,
-    #[error("no room is left in the table of tasks: {0} of the service's tasks get connections")]
+    #[error("the backend table is full: {0} of the service's tasks get connections")]
     TaskTableFull(usize),
 }
 

@@ -3,7 +3,7 @@
 
 /// The kernel memory per slot of the table of established flows, in bytes. It includes a share of the
 /// half-open tables. For 131,072 flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are
-/// preallocated. The test `a_flow_costs_as_many_bytes_as_the_sizes_say` checks this on the running kernel.
+/// preallocated. The test `memory_per_flow_matches_estimate` checks this on the running kernel.
 pub const BYTES_PER_FLOW: u64 = 229;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
@@ -30,8 +30,8 @@ pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
-/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it has room for the samples of about
-/// 100,000 packets per second. It also has room for the two initial bursts of samples in each sampling window
+/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it holds the samples of about
+/// 100,000 packets per second. It also holds the two initial bursts of samples in each sampling window
 /// (`ebpf/programs/src/sampler.rs`).
 pub fn sample_buffer_size(processors: usize) -> u32 {
     const BYTES_PER_CPU: u32 = 1 << 14;
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_have_room_in_whole_pages_of_any_kernel() {
+    fn sample_buffer_is_page_aligned_on_any_kernel() {
         let sizes = [0, 1, 4, 12, 1000, usize::MAX].map(sample_buffer_size);
         assert_eq!(sizes, [1 << 16, 1 << 16, 1 << 16, 1 << 18, 1 << 20, 1 << 20]);
     }

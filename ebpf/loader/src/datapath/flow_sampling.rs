@@ -126,8 +126,8 @@ impl Watch {
     pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
         let window = self.window.get(&0, 0);
         let window = window.map_err(|source| MapsError::Read { map: WINDOW, source })?;
-        let begun = self.window.set(0, window.wrapping_add(1), 0);
-        begun.map_err(|source| MapsError::Write { map: WINDOW, source })?;
+        let result = self.window.set(0, window.wrapping_add(1), 0);
+        result.map_err(|source| MapsError::Write { map: WINDOW, source })?;
         while let Some(record) = self.samples.next() {
             each(decode(&from_bytes(&record)));
         }

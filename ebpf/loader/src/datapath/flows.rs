@@ -103,7 +103,7 @@ impl FlowTables {
         Ok(report)
     }
 
-    /// Evicts established flows to make room for the `waiting` flows. Returns how many were evicted.
+    /// Evicts established flows to free space for the `waiting` flows. Returns how many were evicted.
     fn evict(&self, waiting: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
         let mut candidates = Vec::new();
         self.established.walk(|key, value| {

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pins_name_their_place() {
+    fn pin_names_encode_attach_point() {
         for program in Program::ALL {
             for hook in [Hook::Tcx, Hook::Clsact] {
                 let point = AttachPoint {

@@ -9,9 +9,9 @@ use skep_common::{FileContext, FileError, default_if_not_found};
 
 /// Creates `directory`, and mounts a bpffs on it unless it is already inside one.
 pub fn prepare(directory: &Path) -> Result<(), FileError> {
-    fs::create_dir_all(directory).on_file("make pin directory", directory)?;
+    fs::create_dir_all(directory).on_file("create pin directory", directory)?;
     let kind = statfs(directory)
-        .on_file("look at the file system of", directory)?
+        .on_file("inspect the file system of", directory)?
         .filesystem_type();
     if kind != BPF_FS_MAGIC {
         mount(

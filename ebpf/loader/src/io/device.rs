@@ -10,7 +10,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 pub enum DeviceError {
     #[error("find the name of interface {ifindex}: {source}")]
     Name { ifindex: u32, source: io::Error },
-    #[error("open a socket to ask about interfaces: {0}")]
+    #[error("open a socket to query interfaces: {0}")]
     Socket(#[source] io::Error),
     #[error("read the MAC address of interface {name}: {source}")]
     Mac { name: String, source: io::Error },

@@ -31,7 +31,7 @@ pub fn check_kernel() -> Result<(), Vec<String>> {
             )),
             None => missing.push(format!("cannot read a version from Linux release {release:?}")),
         },
-        Err(error) => missing.push(format!("cannot ask the kernel for its version: {error}")),
+        Err(error) => missing.push(format!("cannot read the kernel version: {error}")),
     }
     match fs::read_to_string("/proc/self/status").map(|status| effective_capabilities(&status)) {
         Ok(Some(granted)) => {
@@ -74,14 +74,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_distributions() {
+    fn parses_distribution_kernel_versions() {
         assert_eq!(version("6.1.0-18-amd64"), Some((6, 1)));
         assert_eq!(version("6.18.44-fc"), Some((6, 18)));
         assert_eq!(version("rolling"), None);
     }
 
     #[test]
-    fn capabilities_of_a_process() {
+    fn parses_process_capabilities() {
         assert_eq!(
             effective_capabilities("Name:\tx\nCapEff:\t0000000000001000\n"),
             Some(1 << 12)

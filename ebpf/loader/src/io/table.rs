@@ -17,7 +17,7 @@ pub enum MapsError {
     Missing(&'static str),
     #[error(
         "pinned map {path} has keys of {} and values of {} bytes, this version needs {} and {}: \
-         it was made by another build; remove the directory and start again",
+         it was created by another build; remove the directory and start again",
         found.0, found.1, needed.0, needed.1
     )]
     Layout {

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_are_told_apart() {
+    fn classifies_fragments() {
         let udp = [0, 7, 0, 9, 0, 8, 0, 0];
         let form = |next, field: u16| {
             let [high, low] = field.to_be_bytes();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_behind_the_end_of_a_first_fragment_do_not_count() {
+    fn ports_beyond_first_fragment_are_ignored() {
         let fragment = [DESTINATION_OPTIONS, 0, 0, 1, 1, 2, 3, 4];
         let options = |next| [next, 0, 0, 0, 0, 0, 0, 0];
         let udp = [0, 7, 0, 9, 0, 8, 0, 0];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_end() {
+    fn extension_header_chain_is_bounded() {
         let hop = [HOP_BY_HOP, 0, 0, 0, 0, 0, 0, 0];
         let rest = chain(&[&hop, &hop, &hop, &hop, &hop, &hop]);
         assert_eq!(parse::ip::<Address, _>(&frame(HOP_BY_HOP, &rest)), None);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn mapped_addresses_are_no_addresses_of_packets() {
+    fn ipv4_mapped_addresses_are_invalid_in_packets() {
         assert!(Address::v4(0x0100_000a).is_host_local());
         let address = |last: u32| Address {
             words_be: [0, 0, 0, last.to_be()],

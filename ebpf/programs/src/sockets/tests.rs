@@ -58,7 +58,7 @@ fn v6(words: [u32; 4]) -> Address {
 }
 
 #[test]
-fn loopback_and_own_addresses_lead_to_the_mesh() {
+fn loopback_and_own_addresses_map_to_mesh() {
     let dial = |address: &Address, port: u16| destination(&mut Fake, TCP, address, port.to_be());
     for octets in [[127, 0, 0, 1], [127, 9, 9, 9], OWN, BRIDGE] {
         assert_eq!(dial(&v4(octets), 80), Some(MESH), "{octets:?}");
@@ -79,7 +79,7 @@ fn loopback_and_own_addresses_lead_to_the_mesh() {
 }
 
 #[test]
-fn published_ports_are_nobody_elses() {
+fn published_ports_are_guarded() {
     let guarded = |address: &Address, port: u16| is_guarded(&mut Fake, TCP, address, port.to_be());
     let anywhere = [
         v4([0; 4]),
@@ -114,7 +114,7 @@ proptest! {
     /// As long as there are no more destinations than slots, each reply appears to come from the address that
     /// was last dialed for it.
     #[test]
-    fn what_was_dialed_is_recalled(dialed in proptest::collection::vec((0_u8..=255, 0_u16..DIALED_SLOTS as u16), 1..40)) {
+    fn original_destination_is_recorded(dialed in proptest::collection::vec((0_u8..=255, 0_u16..DIALED_SLOTS as u16), 1..40)) {
         let mut value = DialedValue::default();
         let mut model = [None; DIALED_SLOTS];
         for (last, port) in dialed {
@@ -130,7 +130,7 @@ proptest! {
 }
 
 #[test]
-fn the_oldest_destination_makes_room() {
+fn evicts_oldest_destination() {
     let mut value = DialedValue::default();
     for port in 0..=DIALED_SLOTS as u16 {
         record_destination(&mut value, &v4(OWN), MESH, port);

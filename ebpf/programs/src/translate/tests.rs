@@ -115,7 +115,7 @@ fn protocol() -> impl Strategy<Value = u8> {
 
 proptest! {
     #[test]
-    fn there_and_back(proto in protocol(), from in tuple(), to in tuple(), options in 0_usize..4, payload in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn ipv4_translation_round_trips(proto in protocol(), from in tuple(), to in tuple(), options in 0_usize..4, payload in proptest::collection::vec(any::<u8>(), 0..64)) {
         let original = frame(ip(proto, &from, options, &transport(proto, &from, &payload)));
         let mut packet = original.clone();
         let headers = parse::ip::<u32, _>(&packet).unwrap();
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn errors_there_and_back(proto in protocol(), about in tuple(), to in tuple(), cut in 8_usize..28, router: Option<u32>) {
+    fn ipv4_error_translation_round_trips(proto in protocol(), about in tuple(), to in tuple(), cut in 8_usize..28, router: Option<u32>) {
         let inner = ip(proto, &about, 0, &transport(proto, &about, &[7; 20]));
         let mut icmp = std::vec![3_u8, 3, 0, 0, 0, 0, 0, 0];
         icmp.extend_from_slice(&inner[..20 + cut]);
@@ -138,7 +138,7 @@ proptest! {
         icmp[2..4].copy_from_slice(&checksum.to_be_bytes());
         let flow = about.reversed();
         let outer = Tuple { source_be: router.unwrap_or(flow.source_be), ..flow };
-        // Translated and not translated senders must be told apart.
+        // Translated and untranslated senders must be distinguishable.
         prop_assume!(router.is_none_or(|r| r != flow.source_be && r != to.source_be));
         let original = frame(ip(ICMP, &outer, 0, &icmp));
         let mut packet = original.clone();
@@ -155,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn long_addresses_there_and_back(proto in protocol(), from in long_tuple(), to in long_tuple(), payload in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn ipv6_translation_round_trips(proto in protocol(), from in long_tuple(), to in long_tuple(), payload in proptest::collection::vec(any::<u8>(), 0..64)) {
         let original = frame(long_ip(proto, &from, &transport(proto, &from, &payload)));
         prop_assert!(long_valid(&original));
         let mut packet = original.clone();
@@ -170,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn long_errors_there_and_back(proto in protocol(), about in long_tuple(), to in long_tuple(), cut in 8_usize..28, router: Option<[u32; 4]>) {
+    fn ipv6_error_translation_round_trips(proto in protocol(), about in long_tuple(), to in long_tuple(), cut in 8_usize..28, router: Option<[u32; 4]>) {
         let inner = long_ip(proto, &about, &transport(proto, &about, &[7; 20]));
         let mut icmp = std::vec![1_u8, 4, 0, 0, 0, 0, 0, 0];
         icmp.extend_from_slice(&inner[..40 + cut]);
@@ -194,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn anything_is_read_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..128), to in long_tuple()) {
+    fn random_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..128), to in long_tuple()) {
         let mut packet = MemoryPacket(bytes);
         let length = packet.0.len();
         let _arp = parse::arp(&packet);
@@ -210,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_packet_is_read_without_panic(proto in protocol(), from in tuple(), to in tuple(), at in 0_usize..60) {
+    fn truncated_packet_does_not_panic(proto in protocol(), from in tuple(), to in tuple(), at in 0_usize..60) {
         let mut packet = frame(ip(proto, &from, 0, &transport(proto, &from, &[1; 8])));
         packet.0.truncate(at);
         if let Some(headers) = parse::ip::<u32, _>(&packet) {

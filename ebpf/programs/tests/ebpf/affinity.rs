@@ -46,13 +46,13 @@ fn switch(lab: &mut Lab, flags: u32, open: &[(TcpStream, u8)]) {
     for node in 0..2 {
         lab.sync_one(node);
         for (stream, task) in open {
-            assert_eq!(task_of(stream), *task, "told up to node {node}");
+            assert_eq!(task_of(stream), *task, "synced up to node {node}");
         }
     }
 }
 
 #[test]
-fn a_client_stays_with_one_task_and_older_connections_go_on() {
+fn client_stays_with_one_task_and_older_connections_survive() {
     let mut lab = Lab::new(2);
     lab.network(INGRESS, "10.255.0.0/24", true);
     let all = (0..TASKS).map(|at| (ingress(10 + at), 1 + u32::from(at % 2)));
@@ -85,7 +85,7 @@ fn a_client_stays_with_one_task_and_older_connections_go_on() {
 
 /// Only the entry node and the new task's node know the new task. Then the entry node changes the row of the
 /// open connections. In some rows, the third node now comes before the new task, and knows no further node to
-/// ask.
+/// query.
 #[test]
 fn a_node_with_an_older_table_resets_no_connection() {
     let mut lab = Lab::new(3);
@@ -119,16 +119,16 @@ fn a_node_with_an_older_table_resets_no_connection() {
         let open: Vec<TcpStream> = lab.client.run(|| (0..10).map(|_| to_new_task()).collect());
         publish(&mut lab, &[0, 1, 2], published::BY_CLIENT);
         lab.sync_one(usize::from(entry));
-        let go_on = |when: &str| {
+        let assert_alive = |when: &str| {
             for stream in &open {
                 assert_eq!(task_of(stream), new, "entered at node {}, {when}", entry + 1);
             }
         };
-        go_on("the third node lacks the task");
+        assert_alive("the third node lacks the task");
         lab.sync();
         let mut liveness = lab.nodes[usize::from(behind)].liveness();
         liveness.mark(1 + u32::from(new), false).expect("mark");
-        go_on("the third node takes the task's node for dead");
+        assert_alive("the third node marks the task's node dead");
         liveness.mark(1 + u32::from(new), true).expect("unmark");
     }
 }

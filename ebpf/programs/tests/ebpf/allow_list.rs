@@ -68,7 +68,7 @@ fn stored(lab: &Lab) -> usize {
 }
 
 #[test]
-fn clients_are_let_in_by_their_own_address_on_every_node() {
+fn clients_are_allowed_by_own_address_on_every_node() {
     let mut lab = lab(&["198.51.100.0/24", "192.0.2.100/31"]);
     for node in [0, 1] {
         let to = node_address(node as u32 + 1);
@@ -103,7 +103,7 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
 }
 
 #[test]
-fn a_floating_ip_is_no_way_around() {
+fn floating_ip_does_not_bypass_allow_list() {
     let mut lab = lab(&["192.0.2.100/32"]);
     lab.add_floating_ip(ADDRESS, false);
     lab.sync();
@@ -115,7 +115,7 @@ fn a_floating_ip_is_no_way_around() {
 }
 
 #[test]
-fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
+fn open_connection_ends_when_client_is_no_longer_allowed() {
     assert_open_connection_ends(|lab| lab.tables.published[1].allowed = networks(&["198.51.100.0/24"]));
 }
 
@@ -163,7 +163,7 @@ fn assert_open_connection_ends(close_port: impl FnOnce(&mut Lab)) {
 }
 
 #[test]
-fn address_families_are_limited_apart() {
+fn address_families_are_limited_separately() {
     let mut lab = lab(&["::/0"]);
     lab.enable_ipv6();
     lab.network(INGRESS, "fd00:ff::/64", true);
@@ -193,7 +193,7 @@ fn address_families_are_limited_apart() {
 
 /// Another program serves this port. Skep only enforces the allow list.
 #[test]
-fn a_port_of_the_host_is_limited_and_stays_the_stacks() {
+fn host_port_is_limited_and_handled_by_kernel_stack() {
     let mut lab = lab(&[]);
     serve(&lab.nodes[0].space, 8090, "host");
     lab.tables.published.push(PublishedEntry {

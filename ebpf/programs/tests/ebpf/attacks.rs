@@ -89,7 +89,7 @@ fn assert_dropped(lab: &mut Lab, program: Program, bytes: &[u8], reason: DropRea
 }
 
 #[test]
-fn addresses_that_no_packet_between_hosts_has() {
+fn martian_addresses() {
     let mut lab = lab();
     for address in [[127, 0, 0, 1], [0, 0, 0, 0], [0, 1, 2, 3]].map(Ipv4Addr::from) {
         let frame = from_container(address, UDP, 53);
@@ -166,7 +166,7 @@ fn fragment(frame: &Frame, offset: u16, more: bool) -> Vec<u8> {
 }
 
 #[test]
-fn fragments_that_change_the_header_of_the_first_one() {
+fn overlapping_fragments() {
     let mut lab = lab();
     for (program, frame) in [
         (Program::Container, from_container(app(12), TCP, 80)),
@@ -196,7 +196,7 @@ fn fragments_that_change_the_header_of_the_first_one() {
 
 /// A sender reuses each of its 65,536 IP identification values.
 #[test]
-fn fragments_for_the_node_do_not_follow_an_earlier_datagram_with_their_number() {
+fn host_fragments_do_not_follow_earlier_datagram_with_same_id() {
     let mut lab = lab();
     let published = from_client(CLIENT);
     let first = run(&mut lab, Program::Uplink, &fragment(&published, 0, true));
@@ -212,9 +212,9 @@ fn fragments_for_the_node_do_not_follow_an_earlier_datagram_with_their_number() 
 }
 
 #[test]
-fn sources_of_others() {
+fn spoofed_source_addresses() {
     let mut lab = lab();
-    let honest = from_container(app(12), UDP, 80);
+    let genuine = from_container(app(12), UDP, 80);
     for (source, source_mac, reason) in [
         (app(11), mac(app(10)), DropReason::SpoofedAddress),
         (OUTSIDE, mac(app(10)), DropReason::SpoofedAddress),
@@ -224,7 +224,7 @@ fn sources_of_others() {
         let frame = Frame {
             source,
             source_mac,
-            ..honest.clone()
+            ..genuine.clone()
         };
         let what = format!("{source} with {source_mac:x?}");
         assert_dropped(&mut lab, Program::Container, &frame.bytes(), reason, &what);
@@ -242,11 +242,11 @@ fn arp(request: bool, sender_mac: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -
 }
 
 #[test]
-fn claims_to_other_addresses() {
+fn arp_spoofing() {
     let mut lab = lab();
     let own = mac(app(10));
-    let honest = run(&mut lab, Program::Container, &arp(true, own, app(10), app(12)));
-    assert!(matches!(honest, Verdict::Redirect { .. }), "{honest:?}");
+    let genuine = run(&mut lab, Program::Container, &arp(true, own, app(10), app(12)));
+    assert!(matches!(genuine, Verdict::Redirect { .. }), "{genuine:?}");
     for (request, sender_mac, sender) in [
         (true, own, app(11)),
         (false, own, app(11)),
@@ -276,7 +276,7 @@ fn claims_to_other_addresses() {
 }
 
 #[test]
-fn containers_at_the_control_ports_of_nodes() {
+fn container_access_to_node_control_ports() {
     let mut lab = lab();
     let nodes = [node_address(1), BRIDGE, node_address(2)];
     let mut cases: Vec<(Ipv4Addr, u8, u16)> = Vec::new();
@@ -350,7 +350,7 @@ fn assert_injection_dropped(lab: &mut Lab, peer: bool, vni: u32, frame: &Frame, 
 }
 
 #[test]
-fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
+fn frame_injection_by_non_members() {
     let mut lab = lab();
     let inner = |source: Ipv4Addr, destination: Ipv4Addr| Frame {
         source_mac: GATEWAY_MAC,
@@ -370,7 +370,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
         sleep(Duration::from_millis(10));
     }
     let after = lab.nodes[0].with(|d| d.counters()).expect("counters").redirected;
-    assert!(after > before, "an honest peer");
+    assert!(after > before, "a genuine peer");
     // A swarm node that is not on the network sends with its own container's address, and with an unassigned
     // address.
     for source in [app(12), Ipv4Addr::new(10, 0, 2, 77)] {
@@ -400,7 +400,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
 }
 
 #[test]
-fn mesh_packets_that_no_entry_node_makes() {
+fn forged_mesh_packets() {
     let mut lab = lab();
     let inner = |source: Ipv4Addr, kind: u8, hop: u8, entry: u8| Frame {
         destination_mac: [2, 0x53, 0x4b, kind, hop, 0],
@@ -428,7 +428,7 @@ fn mesh_packets_that_no_entry_node_makes() {
 
 /// A node has a route to each of its containers, and no firewall protects those routes here.
 #[test]
-fn the_nodes_routes_lead_nobody_into_a_network() {
+fn host_routes_give_no_access_to_overlay() {
     let mut lab = lab();
     let veth = format!(
         "v{}x1",

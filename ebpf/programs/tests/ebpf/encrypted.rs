@@ -33,7 +33,7 @@ fn assert_reachable(lab: &Lab) {
 }
 
 #[test]
-fn packets_of_an_encrypted_network_know_one_way() {
+fn encrypted_network_uses_only_the_tunnel() {
     let mut lab = application();
     assert_reachable(&lab);
     lab.cut_tunnel(1, true);
@@ -51,7 +51,7 @@ fn packets_of_an_encrypted_network_know_one_way() {
 }
 
 #[test]
-fn clear_text_is_taken_for_no_encrypted_network_nor_the_other_way_round() {
+fn cleartext_and_encrypted_networks_reject_each_others_packets() {
     let mut lab = application();
     for sender_encrypts in [false, true] {
         lab.tables.networks[0].encrypted = sender_encrypts;

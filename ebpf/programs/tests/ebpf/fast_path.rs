@@ -56,7 +56,7 @@ fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) 
 }
 
 #[test]
-fn small_packets_take_the_short_way_and_never_overtake() {
+fn small_packets_use_fast_path_without_reordering() {
     let mut lab = lab();
     let endpoint = lab.containers[0].endpoints[0].local.expect("local");
     let delivered = Verdict::Redirect {
@@ -93,11 +93,11 @@ fn small_packets_take_the_short_way_and_never_overtake() {
 }
 
 #[test]
-fn the_short_way_is_as_guarded_as_the_long_one() {
+fn fast_path_has_same_checks_as_slow_path() {
     let mut lab = lab();
     let frame = inner(TCP, 0);
-    let stranger = arrive(&mut lab, CLIENT, &frame).0;
-    assert_eq!(stranger, Verdict::Drop(DropReason::UnknownPeer));
+    let unknown_peer = arrive(&mut lab, CLIENT, &frame).0;
+    assert_eq!(unknown_peer, Verdict::Drop(DropReason::UnknownPeer));
     let spoofed = Frame {
         source: HERE,
         ..frame.clone()

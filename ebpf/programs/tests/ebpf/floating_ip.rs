@@ -72,7 +72,7 @@ fn send(from: &mut TcpStream, to: &mut TcpStream, text: &[u8]) {
 }
 
 #[test]
-fn the_address_answers_where_it_is_held_and_nowhere_else() {
+fn address_responds_only_on_active_node() {
     let mut lab = lab();
     for node in [2, 0, 1] {
         lab.hold(ADDRESS, node, LEASE);
@@ -89,7 +89,7 @@ fn the_address_answers_where_it_is_held_and_nowhere_else() {
 }
 
 #[test]
-fn the_stack_of_the_holder_has_the_other_ports() {
+fn unpublished_ports_reach_stack_of_active_node() {
     let mut lab = lab();
     lab.hold(ADDRESS, 2, LEASE);
     lab.nodes[2]
@@ -98,7 +98,7 @@ fn the_stack_of_the_holder_has_the_other_ports() {
     serve(&lab.nodes[2].space, 22, "sshd");
     assert!(
         fetch(&lab.client, ADDRESS, 22)
-            .expect("on the holder")
+            .expect("on the active node")
             .starts_with("sshd")
     );
     assert_refused(&lab.client, ADDRESS, 23);
@@ -112,7 +112,7 @@ fn the_stack_of_the_holder_has_the_other_ports() {
 }
 
 #[test]
-fn a_connection_outlives_the_node_it_came_in_through() {
+fn connection_outlives_its_entry_node() {
     let mut lab = lab();
     lab.hold(ADDRESS, 2, LEASE);
     let (mut client, mut task) = connect(&lab, ADDRESS);
@@ -161,7 +161,7 @@ fn a_hand_over_loses_nothing_in_either_direction() {
 }
 
 #[test]
-fn an_address_that_several_nodes_have_leaves_where_the_task_is() {
+fn multihomed_address_replies_from_task_node() {
     // Behind a router that hashes over the nodes: the address is on each node's `lo`.
     let mut lab = lab();
     let anycast = Ipv4Addr::new(203, 0, 113, 9);
@@ -205,7 +205,7 @@ fn replies_of_a_dsr_port_pass_no_other_node() {
 #[test]
 fn flows_of_a_dead_task_end_with_a_reset() {
     let mut lab = lab();
-    // Another task's node is alive, and is asked for the flow.
+    // Another task's node is alive, and is queried for the flow.
     lab.tables.published[1] = port(9090, 90, &[(10, 1), (11, 2)]);
     Arc::make_mut(&mut lab.tables.published[1].tasks)[1].draining = true;
     lab.sync();

@@ -145,9 +145,9 @@ fn set_active_node(lab: &mut Lab, node: Option<u32>, until: Option<Duration>) {
 }
 
 #[test]
-fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
+fn active_node_replies_to_arp_while_lease_is_valid() {
     let mut lab = lab();
-    let asked = arp(true, CLIENT, SHARED);
+    let request = arp(true, CLIENT, SHARED);
     let announced = arp(true, SHARED, SHARED);
     let drop = Verdict::Drop(DropReason::IngressArp);
     // The cases: no active node is known, another node is active, this node is active, and this node's lease
@@ -159,7 +159,7 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
         (Some(1), Some(Duration::ZERO), false),
     ] {
         set_active_node(&mut lab, node, until);
-        let outcome = run(&mut lab, Program::Uplink, &asked);
+        let outcome = run(&mut lab, Program::Uplink, &request);
         if held {
             assert_eq!(outcome.verdict, out(3, lab.nodes[0].uplink));
             let bytes = outcome.bytes;
@@ -189,11 +189,11 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
         .liveness()
         .forget(IpAddr::V4(SHARED))
         .expect("forget");
-    assert_eq!(run(&mut lab, Program::Uplink, &asked).verdict, drop);
+    assert_eq!(run(&mut lab, Program::Uplink, &request).verdict, drop);
 }
 
 #[test]
-fn every_node_takes_packets_to_it_at_any_time() {
+fn every_node_accepts_packets_to_floating_ip() {
     let mut lab = lab();
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     let uplink_ifindex = lab.nodes[0].uplink;
@@ -220,7 +220,7 @@ fn every_node_takes_packets_to_it_at_any_time() {
 }
 
 #[test]
-fn what_is_not_published_is_the_holders_stacks() {
+fn unpublished_ports_pass_to_stack_of_active_node() {
     let mut lab = lab();
     let frames = [client(SHARED, TCP, 22), client(SHARED, UDP, 53)];
     for (node, until, passes) in [
@@ -257,7 +257,7 @@ fn what_is_not_published_is_the_holders_stacks() {
 }
 
 #[test]
-fn a_dedicated_address_has_the_ports_that_name_it() {
+fn dedicated_address_serves_only_its_ports() {
     let mut lab = lab();
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     assert_eq!(
@@ -286,38 +286,38 @@ fn a_dedicated_address_has_the_ports_that_name_it() {
 }
 
 #[test]
-fn replies_leave_through_whoever_holds_the_address_now() {
+fn replies_leave_through_current_active_node() {
     let mut lab = lab();
     uplink(&mut lab, &client(SHARED, TCP, 8080));
-    let answer = reply(40_000).bytes();
+    let response = reply(40_000).bytes();
     let uplink_ifindex = lab.nodes[0].uplink;
     let here = out(2, uplink_ifindex);
     let mut seen = |node, until| {
         set_active_node(&mut lab, node, until);
-        let outcome = run(&mut lab, Program::Container, &answer);
+        let outcome = run(&mut lab, Program::Container, &response);
         assert_eq!(Frame::read(&outcome.bytes).source, SHARED);
         outcome.verdict
     };
-    assert_eq!(seen(None, None), here, "nobody is known");
+    assert_eq!(seen(None, None), here, "no active node is known");
     assert_eq!(seen(Some(1), Some(LEASE)), here, "this node");
     assert_eq!(seen(Some(1), None), here, "this node's lease is over");
     let verdicts = [seen(Some(2), None), seen(Some(3), None)];
     assert_eq!(verdicts, [tunnel(&lab, 2), tunnel(&lab, 3)]);
     // The active node is gone and none has taken over yet, so any node may send from the address.
     lab.nodes[0].liveness().mark(3, false).expect("mark");
-    assert_eq!(run(&mut lab, Program::Container, &answer).verdict, here);
+    assert_eq!(run(&mut lab, Program::Container, &response).verdict, here);
     lab.nodes[0].liveness().mark(3, true).expect("mark");
     assert_eq!(
-        run(&mut lab, Program::Container, &answer).verdict,
+        run(&mut lab, Program::Container, &response).verdict,
         tunnel(&lab, 3)
     );
     // The active node is in no table.
     set_active_node(&mut lab, Some(9), None);
-    assert_eq!(run(&mut lab, Program::Container, &answer).verdict, here);
+    assert_eq!(run(&mut lab, Program::Container, &response).verdict, here);
 }
 
 #[test]
-fn replies_follow_the_client_when_nobody_says_who_holds() {
+fn replies_use_entry_node_if_active_node_is_unknown() {
     let mut lab = lab();
     uplink(&mut lab, &client(SHARED, TCP, 8080));
     set_active_node(&mut lab, Some(2), None);
@@ -346,7 +346,7 @@ fn replies_follow_the_client_when_nobody_says_who_holds() {
 }
 
 #[test]
-fn replies_of_other_addresses_go_back_where_the_client_came_in() {
+fn replies_from_other_addresses_use_entry_node() {
     let mut lab = lab();
     set_active_node(&mut lab, Some(2), None);
     uplink(&mut lab, &client(node_address(1), TCP, 8080));
@@ -374,7 +374,7 @@ fn direct_replies_leave_by_the_route() {
 }
 
 #[test]
-fn a_local_port_is_the_nodes_own_tasks_alone() {
+fn local_port_uses_only_local_tasks() {
     let mut lab = lab();
     let outcome = uplink(&mut lab, &client(SHARED, TCP, 8082));
     assert_eq!(outcome.verdict, Verdict::Drop(DropReason::NoBackend));
@@ -392,7 +392,7 @@ fn a_local_port_is_the_nodes_own_tasks_alone() {
 }
 
 #[test]
-fn a_flow_nobody_knows_is_reset() {
+fn unknown_flow_is_reset() {
     let mut lab = lab();
     let unknown = Frame {
         flags: ACK,
@@ -431,20 +431,20 @@ fn a_flow_nobody_knows_is_reset() {
 
 /// Both ports lead to the same port of the same task.
 #[test]
-fn a_task_sees_another_port_where_it_could_not_tell_two_flows_apart() {
+fn colliding_flows_get_substitute_client_port() {
     let mut lab = lab();
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     uplink(&mut lab, &client(SHARED, TCP, 8080));
     let outcome = uplink(&mut lab, &client(SHARED, TCP, 8081));
     assert_eq!(outcome.verdict, out(1, veth));
     let seen = Frame::read(&outcome.bytes);
-    let stand_in = |number| {
+    let substitute_port = |number| {
         let dialed_be = u32::from_ne_bytes(SHARED.octets());
         u16::from_be(snat_port(40_000_u16.to_be(), dialed_be, 8081_u16.to_be(), number))
     };
-    assert_eq!((seen.source, seen.source_port), (CLIENT, stand_in(0)));
+    assert_eq!((seen.source, seen.source_port), (CLIENT, substitute_port(0)));
     // Each reply goes to the client's real port, from the port that the client dialed.
-    for (port, dialed) in [(40_000, 8080), (stand_in(0), 8081)] {
+    for (port, dialed) in [(40_000, 8080), (substitute_port(0), 8081)] {
         let left = Frame::read(&run(&mut lab, Program::Container, &reply(port).bytes()).bytes);
         assert_eq!(
             (

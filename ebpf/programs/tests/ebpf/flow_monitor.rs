@@ -32,7 +32,9 @@ fn send(lab: &mut Lab, program: Program, ifindex: u32, frame: &Frame) -> TestOut
 
 fn read(watch: &mut Watch) -> Vec<FlowSample> {
     let mut all = Vec::new();
-    watch.read(|seen| all.push(seen)).expect("the next piece of time");
+    watch
+        .read(|seen| all.push(seen))
+        .expect("the next sampling window");
     all
 }
 
@@ -57,7 +59,7 @@ fn monitor_programs(lab: &Lab) -> BTreeSet<String> {
 }
 
 #[test]
-fn who_watches_sees_senders_receivers_and_reasons() {
+fn monitor_sees_senders_receivers_and_reasons() {
     let mut lab = lab();
     let veth = lab.containers[0].endpoints[0]
         .local
@@ -69,7 +71,7 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     // These packets come before the monitor starts, so they are never reported.
     let silent = send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
 
-    assert!(monitor_programs(&lab).is_empty(), "nobody watches");
+    assert!(monitor_programs(&lab).is_empty(), "no monitor is running");
 
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
     let both = ["watch", "watch_v6"].map(str::to_string);
@@ -120,14 +122,14 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     assert!(monitor_programs(&lab).is_empty());
     send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a second watch");
-    assert_eq!(read(&mut watch), [], "nothing was said between");
+    assert_eq!(read(&mut watch), [], "no samples in between");
     send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
     assert_eq!(read(&mut watch).len(), 1);
 }
 
 /// The reused programs use unpinned maps. The next agent must find those maps.
 #[test]
-fn an_agent_that_keeps_the_programs_can_watch() {
+fn monitor_works_with_reused_programs() {
     let mut lab = lab();
     let uplink = lab.nodes[0].uplink;
     drop(lab.nodes[0].datapath.take());

@@ -61,10 +61,10 @@ pub fn lab_in_use() -> (Lab, TcpListener, Vec<Pair>) {
 pub fn assert_all_alive(pairs: &mut [Pair]) {
     for (stream, served) in pairs {
         stream.write_all(b"ping").expect("send");
-        let mut said = [0; 4];
-        served.read_exact(&mut said).expect("the task hears");
-        served.write_all(b"pong").expect("answer");
-        stream.read_exact(&mut said).expect("the client hears");
+        let mut buffer = [0; 4];
+        served.read_exact(&mut buffer).expect("the task receives");
+        served.write_all(b"pong").expect("reply");
+        stream.read_exact(&mut buffer).expect("the client receives");
     }
 }
 
@@ -83,8 +83,8 @@ pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
     let connect = || {
         let mut tried = 0;
         let mut opened = Vec::new();
-        let begin = Datapath::now().expect("a clock");
-        while Datapath::now().expect("a clock") - begin < LENGTH {
+        let start = Datapath::now().expect("a clock");
+        while Datapath::now().expect("a clock") - start < LENGTH {
             tried += 1;
             opened.extend(TcpStream::connect_timeout(&(node, PORT).into(), TWO_MORE_SYNS));
             std::thread::sleep(Duration::from_millis(100));
@@ -104,7 +104,7 @@ pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
 }
 
 #[test]
-fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
+fn client_that_fills_table_loses_own_flows_and_none_is_refused() {
     const LIMIT: usize = 128;
     const MORE: usize = 16;
     let mut lab = lab(LIMIT as u32);
@@ -123,25 +123,25 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
             .map(|at| open(&lab, &listener).unwrap_or_else(|error| panic!("{at}: {error}")))
             .collect()
     };
-    let mut modest = many(8, "192.0.2.101");
-    let mut greedy = many(LIMIT - 16, "192.0.2.102");
+    let mut light_client = many(8, "192.0.2.101");
+    let mut heavy_client = many(LIMIT - 16, "192.0.2.102");
     assert_eq!(tables.collect(now()).expect("collect").evicted, 0, "not full yet");
-    greedy.extend(many(8, "192.0.2.102"));
+    heavy_client.extend(many(8, "192.0.2.102"));
     assert!(!tables.is_under_pressure(now()).expect("pressure"));
 
     let mut late = many(MORE, "192.0.2.103");
-    let asked = now();
+    let checked_at = now();
     assert_all_alive(&mut late);
-    assert!(tables.is_under_pressure(asked).expect("pressure"));
+    assert!(tables.is_under_pressure(checked_at).expect("pressure"));
     let report = tables.collect(now()).expect("collect");
     let evicted = MORE + LIMIT / 16;
     assert_eq!(
         (report.evicted, report.established, report.half_open),
         (evicted as u64, (LIMIT - LIMIT / 16) as u64, 0)
     );
-    assert_all_alive(&mut modest);
+    assert_all_alive(&mut light_client);
     assert_all_alive(&mut late);
-    let resets = greedy.iter().filter(|pair| is_reset(pair));
+    let resets = heavy_client.iter().filter(|pair| is_reset(pair));
     assert_eq!(resets.count(), evicted);
 }
 
@@ -160,7 +160,7 @@ fn is_reset(pair: &Pair) -> bool {
         }
         std::thread::sleep(Duration::from_millis(1));
     }
-    panic!("neither heard nor reset");
+    panic!("neither data nor a reset");
 }
 
 /// Sends the first packet of the client with this number.
@@ -194,7 +194,7 @@ fn first_packet(datapath: &mut Datapath, uplink: u32, client: Ipv4Addr, port: u1
 }
 
 #[test]
-fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
+fn only_unverified_clients_retransmit_during_flood() {
     const UNKNOWN_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
     let (mut lab, _listener, _pairs) = lab_in_use();
     let task = lab.containers[0].endpoints[0].local.expect("local").ifindex;
@@ -211,11 +211,11 @@ fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
         let [flooded, again] = [(); 2].map(|()| send(UNKNOWN_CLIENT, 1002));
         [before, flooded, again, send(CLIENT, 1003)]
     });
-    let let_in = |verdict| matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == task);
-    assert!(let_in(before), "{before:?}");
+    let is_admitted = |verdict| matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == task);
+    assert!(is_admitted(before), "{before:?}");
     assert_eq!(flooded, Verdict::Drop(DropReason::SynFlood));
-    assert!(let_in(again), "{again:?}");
-    assert!(let_in(known), "{known:?}");
+    assert!(is_admitted(again), "{again:?}");
+    assert!(is_admitted(known), "{known:?}");
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn write(lab: &Lab, map: &str, flows: impl IntoIterator<Item = (FlowKey, FlowVal
 }
 
 #[test]
-fn idle_flows_live_as_long_as_their_state_says() {
+fn idle_flow_lifetime_depends_on_state() {
     const HOUR: u64 = 3600;
     let mut lab = lab(8192);
     let now_s = Datapath::now().expect("a clock").as_secs();
@@ -323,9 +323,9 @@ fn idle_flows_live_as_long_as_their_state_says() {
     }
 }
 
-/// Measures what [`BYTES_PER_FLOW`] says, and what reading a full table costs.
+/// Verifies [`BYTES_PER_FLOW`], and measures the cost of reading a full table.
 #[test]
-fn a_flow_costs_as_many_bytes_as_the_sizes_say() {
+fn memory_per_flow_matches_estimate() {
     let mut lab = lab(max_flows(0));
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
     let empty = tables.usage().expect("usage");
@@ -345,14 +345,14 @@ fn a_flow_costs_as_many_bytes_as_the_sizes_say() {
         full.half_open.limit,
         empty.established.bytes + empty.half_open.bytes
     );
-    let said = BYTES_PER_FLOW as f64;
+    let estimate = BYTES_PER_FLOW as f64;
     assert!(
-        (each - said).abs() < said * 0.15,
-        "{each:.0} bytes, not {said:.0}"
+        (each - estimate).abs() < estimate * 0.15,
+        "{each:.0} bytes, not {estimate:.0}"
     );
     assert!(empty.established.bytes * 4 < full.established.bytes);
 
-    let begin = Datapath::now().expect("a clock");
+    let start = Datapath::now().expect("a clock");
     assert_eq!(tables.usage().expect("usage").established.used, u64::from(count));
     let counted = Datapath::now().expect("a clock");
     let report = tables.collect(now).expect("collect");
@@ -365,15 +365,15 @@ fn a_flow_costs_as_many_bytes_as_the_sizes_say() {
     let emptied = Datapath::now().expect("a clock");
     assert_eq!((report.established, report.expired), (0, left));
     println!(
-        "{count} flows: counted in {:.0?}, room made in {:.0?}, all removed in {:.0?}",
-        counted - begin,
+        "{count} flows: counted in {:.0?}, evicted in {:.0?}, all removed in {:.0?}",
+        counted - start,
         kept - counted,
         emptied - kept
     );
 }
 
 #[test]
-fn a_closed_flow_whose_tuple_comes_again_opens_anew() {
+fn closed_flow_reopens_on_tuple_reuse() {
     let mut lab = lab(8192);
     serve(&lab.containers[0].space, 80, "task");
     for time in 0..6 {

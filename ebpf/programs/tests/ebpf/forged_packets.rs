@@ -213,9 +213,9 @@ fn forged_packets_fill_no_table_and_end_no_connection() {
     real_resets_end_flows(&mut lab, &listener);
     let mut pairs = connect(&lab, &listener);
     assert_all_alive(&mut pairs);
-    forged_ends_count_for_nothing(&mut lab, &mut pairs);
+    forged_fins_and_resets_are_ignored(&mut lab, &mut pairs);
     forge(&mut lab, forged_handshakes_establish_nothing);
-    forge(&mut lab, datagrams_push_out_no_connection);
+    forge(&mut lab, datagrams_evict_no_connection);
     assert_all_alive(&mut pairs);
     forge(&mut lab, floods_evict_no_handshake_of_another_kind);
     assert_all_alive(&mut pairs);
@@ -240,7 +240,7 @@ fn real_resets_end_flows(lab: &mut Lab, listener: &TcpListener) {
     assert_eq!(forge(lab, |forger| forger.collect(Duration::ZERO)), 0);
 }
 
-fn forged_ends_count_for_nothing(lab: &mut Lab, pairs: &mut [Pair]) {
+fn forged_fins_and_resets_are_ignored(lab: &mut Lab, pairs: &mut [Pair]) {
     let clients = pairs
         .iter()
         .map(|(stream, _)| stream.local_addr().expect("an address"));
@@ -281,7 +281,7 @@ fn forged_handshakes_establish_nothing(forger: &mut Forger<'_>) {
     assert_eq!(forger.collect(HOUR / 6), before, "one side has closed them");
 }
 
-fn datagrams_push_out_no_connection(forger: &mut Forger<'_>) {
+fn datagrams_evict_no_connection(forger: &mut Forger<'_>) {
     for round in 0..4 {
         for client in (round * LIMIT..(round + 1) * LIMIT).map(forged_client) {
             assert!(forger.client(client, Kind::Udp) && forger.task(client, Kind::Udp));
@@ -311,15 +311,15 @@ fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
 
 /// A resolver or a proxy opens a flow for each query, and the task needs some time for each response.
 #[test]
-fn answered_udp_flows_give_way_before_those_that_wait() {
+fn replied_udp_flows_are_evicted_before_pending_ones() {
     /// An eighth of a table of half-open UDP flows.
     const WAITING: u16 = 1024;
     let client = |number: u16| SocketAddr::from(([198, 51, 100, 7], 1024 + number));
     let lost = forge(&mut lab(131_072), |forger| {
         let is_lost = |number: &u16| {
             assert!(forger.client(client(*number), Kind::Udp));
-            let answered = number.checked_sub(WAITING);
-            answered.is_some_and(|answered| !forger.task(client(answered), Kind::Udp))
+            let replied = number.checked_sub(WAITING);
+            replied.is_some_and(|replied| !forger.task(client(replied), Kind::Udp))
         };
         (0..40_000).filter(is_lost).count()
     });

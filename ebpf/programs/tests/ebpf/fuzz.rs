@@ -104,7 +104,7 @@ fn start() -> Run {
     let locals = Vec::from_iter(locals.filter_map(|one| Some((one.local?.ifindex, one.vni, one.address))));
     NetNs::enter(&lab.nodes[0].space.name);
     Box::new(move |input| {
-        // The kernel takes no test packet without a whole IP header, and none that is longer than a page.
+        // The kernel takes no test packet without a complete IP header, and none that is longer than a page.
         let mut bytes = [&uplink_mac(1)[..], &uplink_mac(2), &[8, 0], input].concat();
         bytes.resize(bytes.len().clamp(ETHERNET + 20, 1514), 0);
         let packet = TestPacket {
@@ -143,7 +143,7 @@ fn check(locals: &[(u32, u32, IpAddr)], packet: &[u8], outcome: &TestOutcome) {
     assert_eq!(
         (address(12), address(16)),
         (node_address(2), node_address(1)),
-        "a stranger is believed"
+        "a packet from an unknown peer was accepted"
     );
     let vni = u32::from(address(VXLAN + 4)) >> 8;
     let Some((_, network, own)) = locals.iter().find(|(veth, ..)| *veth == ifindex) else {

@@ -78,7 +78,7 @@ fn dial(space: &NetNs, to: IpAddr, port: u16) -> io::Result<(SocketAddr, String)
 
 fn receive(socket: &UdpSocket) -> (String, SocketAddr) {
     let mut buffer = [0; 256];
-    let (length, from) = socket.recv_from(&mut buffer).expect("an answer");
+    let (length, from) = socket.recv_from(&mut buffer).expect("a response");
     (String::from_utf8_lossy(&buffer[..length]).into_owned(), from)
 }
 
@@ -107,9 +107,10 @@ fn loopback_and_own_addresses_reach_published_ports_and_keep_their_names() {
             IpAddr::V6(Ipv6Addr::LOCALHOST),
         ];
         for to in dialed {
-            let (peer, said) = dial(&node.space, to, 8080).unwrap_or_else(|error| panic!("{to}: {error}"));
+            let (peer, response) =
+                dial(&node.space, to, 8080).unwrap_or_else(|error| panic!("{to}: {error}"));
             assert_eq!(peer, SocketAddr::new(to, 8080));
-            assert_eq!(said, format!("task10 {own}"), "{to}");
+            assert_eq!(response, format!("task10 {own}"), "{to}");
             let error = dial(&node.space, to, 8081).expect_err("not published");
             assert!(
                 [ErrorKind::ConnectionRefused, ErrorKind::AddrNotAvailable].contains(&error.kind()),
@@ -123,7 +124,7 @@ fn loopback_and_own_addresses_reach_published_ports_and_keep_their_names() {
 }
 
 #[test]
-fn datagrams_are_answered_from_what_was_dialed() {
+fn udp_replies_come_from_dialed_address() {
     let lab = lab(2);
     let node = &lab.nodes[1];
     let own = IpAddr::V4(node.address);
@@ -156,12 +157,12 @@ fn datagrams_are_answered_from_what_was_dialed() {
     let second = SocketAddr::new(LOCALHOST, 5354);
     free.send_to(b"1", first).expect("send");
     free.send_to(b"2", second).expect("send");
-    let answers: BTreeMap<SocketAddr, String> = [receive(&free), receive(&free)]
+    let responses: BTreeMap<SocketAddr, String> = [receive(&free), receive(&free)]
         .into_iter()
-        .map(|(said, from)| (from, said))
+        .map(|(response, from)| (from, response))
         .collect();
     assert_eq!(
-        answers,
+        responses,
         BTreeMap::from([(first, format!("1{own}")), (second, format!("2{own}"))])
     );
     free.send_to(b"3", (crate::lab::CLIENT, 7000)).expect("send");
@@ -209,9 +210,10 @@ fn floating_ips_are_dialed_on_every_node() {
             (dedicated[0], 443, "task10"),
             (dedicated[1], 443, "task11"),
         ] {
-            let (peer, said) = dial(&node.space, to, port).unwrap_or_else(|error| panic!("{to}: {error}"));
+            let (peer, response) =
+                dial(&node.space, to, port).unwrap_or_else(|error| panic!("{to}: {error}"));
             assert_eq!(peer, SocketAddr::new(to, port));
-            assert_eq!(said, format!("{task} {}", node.address), "{to}");
+            assert_eq!(response, format!("{task} {}", node.address), "{to}");
         }
         // The port is published only on that address.
         let error = dial(&node.space, LOCALHOST, 443).expect_err("not published here");
@@ -249,9 +251,9 @@ fn a_socket_bound_to_the_loopback_dials_too() {
         TcpStream::from(socket)
     });
     stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-    let mut said = String::new();
-    stream.read_to_string(&mut said).expect("an answer");
-    assert_eq!(said, format!("task10 {}", node.address));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    assert_eq!(response, format!("task10 {}", node.address));
 }
 
 fn socket_tcp() -> std::os::fd::OwnedFd {
@@ -318,7 +320,7 @@ fn published_ports_cannot_be_bound() {
 }
 
 #[test]
-fn who_was_there_before_is_reached() {
+fn existing_listener_stays_reachable() {
     let lab = lab(1);
     let node = &lab.nodes[0];
     let resolver = node.space.run(|| UdpSocket::bind("127.0.0.53:53")).expect("bind");
@@ -341,8 +343,11 @@ fn who_was_there_before_is_reached() {
     });
     for to in ["127.0.0.1:53", "192.0.2.1:53"] {
         client.send_to(b"name?", to).expect("send");
-        let (said, from) = receive(&client);
-        assert_eq!((said.as_str(), from.to_string().as_str()), ("name?192.0.2.1", to));
+        let (response, from) = receive(&client);
+        assert_eq!(
+            (response.as_str(), from.to_string().as_str()),
+            ("name?192.0.2.1", to)
+        );
     }
     drop(guard);
     // An IPv6-only listener that existed before its port was published.
@@ -367,15 +372,15 @@ fn who_was_there_before_is_reached() {
     lab.sync();
     // The namespaces have no IPv6, so the connection fails. It only matters that the service does not
     // respond.
-    let answered = dial(&lab.nodes[0].space, IpAddr::V6(Ipv6Addr::LOCALHOST), 9090);
-    assert!(answered.is_err(), "{answered:?}");
-    let (_, said) = dial(&lab.nodes[0].space, LOCALHOST, 9090).expect("the service");
-    assert_eq!(said, "task10 192.0.2.1");
+    let result = dial(&lab.nodes[0].space, IpAddr::V6(Ipv6Addr::LOCALHOST), 9090);
+    assert!(result.is_err(), "{result:?}");
+    let (_, response) = dial(&lab.nodes[0].space, LOCALHOST, 9090).expect("the service");
+    assert_eq!(response, "task10 192.0.2.1");
     drop(listener);
 }
 
 #[test]
-fn two_nodes_in_one_kernel_are_told_apart() {
+fn two_nodes_in_one_kernel_are_distinguished() {
     let mut lab = lab(2);
     // Node 2 alone forgets about the port.
     let mut tables = lab.tables_of(1);
@@ -392,8 +397,8 @@ fn two_nodes_in_one_kernel_are_told_apart() {
         .expect("its own");
     let (_, client) = listener.accept().expect("accept");
     assert_eq!(stream.local_addr().expect("an address"), client);
-    let (_, said) = dial(&lab.nodes[0].space, LOCALHOST, 8080).expect("the service");
-    assert_eq!(said, "task10 192.0.2.1");
+    let (_, response) = dial(&lab.nodes[0].space, LOCALHOST, 8080).expect("the service");
+    assert_eq!(response, "task10 192.0.2.1");
     // The namespaces of the client and of containers do not count as nodes either.
     for space in [&lab.client, &lab.containers[0].space] {
         let error = dial(space, LOCALHOST, 8080).expect_err("nobody listens there");
@@ -402,7 +407,7 @@ fn two_nodes_in_one_kernel_are_told_apart() {
 }
 
 #[test]
-fn without_cgroups_the_rest_works_and_the_report_says_so() {
+fn missing_cgroups_are_reported_and_not_fatal() {
     let mut lab = Lab::new(1);
     lab.network(INGRESS, "10.255.0.0/24", true);
     let task = lab.container(0, &[(INGRESS, ingress(10))]);
@@ -475,7 +480,7 @@ fn is_released(link: u32) -> bool {
 }
 
 #[test]
-fn programs_are_replaced_in_place_and_go_with_their_node() {
+fn programs_are_replaced_in_place_and_removed_with_node() {
     let mut lab = lab(1);
     let node = &lab.nodes[0];
     let own = SocketAddr::new(IpAddr::V4(node.address), 8080);
@@ -497,7 +502,7 @@ fn programs_are_replaced_in_place_and_go_with_their_node() {
     assert_eq!(stream.peer_addr().expect("a peer"), own, "an old connection");
     let (peer, _) = dial(&node.space, own.ip(), 8080).expect("a new one");
     assert_eq!(peer, own);
-    // A build with another layout: the old programs go on until its tables are complete.
+    // A build with another layout: the old programs run until its tables are complete.
     drop(node.datapath.take());
     node.build.layout += 1;
     node.open();

@@ -115,7 +115,7 @@ fn containers_reach_each_other() {
     }
     assert!(fetch(client, app_v6(99), 80).is_err(), "nobody has that address");
     let drops = lab.nodes[0].drops(DropReason::NeighbourUnknown);
-    assert!(drops > 0, "the question for it was dropped under its name");
+    assert!(drops > 0, "the solicitation was counted under its drop reason");
     for node in &mut lab.nodes {
         assert_eq!(node.drops(DropReason::SpoofedNeighbour), 0);
         let counters = node.with(|d| d.counters()).expect("counters");
@@ -132,13 +132,13 @@ fn every_datagram_arrives_whatever_its_flow_label() {
     let lab = application();
     echo(&lab.containers[2].space, 5000);
     for _ in 0..32 {
-        let answer = exchange(&lab.containers[0].space, app_v6(12), 5000, 100);
-        assert_eq!(answer.expect("an answer"), 100);
+        let response = exchange(&lab.containers[0].space, app_v6(12), 5000, 100);
+        assert_eq!(response.expect("a response"), 100);
     }
 }
 
 #[test]
-fn a_vip_reaches_all_tasks_and_answers_for_none() {
+fn vip_reaches_all_tasks_and_rejects_without_backends() {
     let lab = application();
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
@@ -181,7 +181,7 @@ fn datagrams_and_their_fragments_and_refusals() {
 }
 
 #[test]
-fn a_sender_is_told_what_fits() {
+fn sender_learns_path_mtu() {
     let mut lab = application();
     for (at, node) in [(0, 0), (2, 1)] {
         lab.containers[at].space.ip("link set eth0 mtu 1500");
@@ -199,7 +199,7 @@ fn a_sender_is_told_what_fits() {
 }
 
 #[test]
-fn who_claims_to_be_a_router_or_somebody_else_is_silenced() {
+fn router_and_neighbour_spoofing_is_dropped() {
     let mut lab = application();
     let space = &lab.containers[0].space;
     let socket = raw(space);
@@ -277,7 +277,7 @@ fn mesh() -> Lab {
 }
 
 #[test]
-fn a_published_port_answers_on_every_node_with_the_client_kept() {
+fn published_port_works_on_every_node_and_keeps_client_address() {
     let lab = mesh();
     for node in 1..=3 {
         let address = node_address_v6(node);

@@ -390,15 +390,15 @@ impl Lab {
         });
     }
 
-    /// Tells all nodes that `node` (counted from 0) holds the address for the time `lease`.
+    /// Notifies all nodes that `node` (counted from 0) holds the address for the time `lease`.
     pub fn hold(&mut self, address: Ipv4Addr, node: usize, lease: Duration) {
         let until = Datapath::monotonic_ns().expect("a clock") + lease.as_nanos() as u64;
-        let holder = self.nodes[node].index;
+        let active_node = self.nodes[node].index;
         for (at, other) in self.nodes.iter_mut().enumerate() {
             let own = (at == node).then_some(until);
             other
                 .liveness()
-                .set_active_node(IpAddr::V4(address), Some(holder), own)
+                .set_active_node(IpAddr::V4(address), Some(active_node), own)
                 .expect("hold");
         }
     }

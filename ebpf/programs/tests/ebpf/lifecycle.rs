@@ -236,12 +236,12 @@ fn another_layout(lab: &mut Lab, hook: Hook) {
 }
 
 #[test]
-fn a_whole_life_with_tcx() {
+fn full_lifecycle_with_tcx() {
     full_lifecycle(Hook::Tcx);
 }
 
 #[test]
-fn a_whole_life_with_clsact() {
+fn full_lifecycle_with_clsact() {
     full_lifecycle(Hook::Clsact);
 }
 

@@ -4,10 +4,10 @@
 mod affinity;
 mod allow_list;
 mod attacks;
+mod benchmarks;
 mod cleanup;
 mod encrypted;
 mod fast_path;
-mod figures;
 mod floating_ip;
 mod floating_ip_packets;
 mod flow_monitor;

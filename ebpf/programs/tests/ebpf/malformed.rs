@@ -15,7 +15,7 @@ use crate::packets::{Frame, ICMP, TCP, UDP};
 use crate::reference::Reference;
 use crate::single_packets::{CLOSED, FAR, HERE, NEIGHBOUR, OUTSIDE, TASK, VIP_FAR, VIP_HERE, VIP_NONE, lab};
 
-/// Verdicts of a classifier (linux/pkt_cls.h): go on, drop, redirect.
+/// Verdicts of a classifier (linux/pkt_cls.h): continue, drop, redirect.
 const UNSPEC: i32 = -1;
 const SHOT: i32 = 2;
 const REDIRECT: i32 = 7;
@@ -135,7 +135,7 @@ fn corrupt(rng: &mut SeededRng, bytes: &mut Vec<u8>) {
                 bytes[at] = rng.next() as u8;
             }
         }
-        // The kernel takes no test packet without a whole IP header.
+        // The kernel takes no test packet without a complete IP header.
         5 => bytes.truncate(34 + rng.below(bytes.len() - 33)),
         _ => {}
     }
@@ -150,7 +150,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn packets_of_all_shapes_are_decided_as_the_reference_says() {
+fn random_packets_match_reference() {
     let _lock = crate::traffic_generator::lock_cpus();
     let seed = number("SKEP_PACKET_SEED").unwrap_or_else(|| {
         let clock = Datapath::now().expect("a clock");

@@ -105,7 +105,7 @@ fn memory(lab: &Lab) -> u64 {
 }
 
 /// Linux 6.1 reports the size of a full map, whatever the map holds. Kernels with tcx report what is in use.
-fn takes_little_memory(lab: &Lab) {
+fn assert_low_memory_use(lab: &Lab) {
     let bytes = memory(lab);
     assert!(bytes < 32_000_000 || kernel_hook() == Hook::Clsact, "{bytes}");
 }
@@ -168,7 +168,7 @@ fn in_one_service(lab: &mut Lab) {
             assert_eq!(node, Some(ranked(&entry, SOURCE)[0]));
         }
     }
-    takes_little_memory(lab);
+    assert_low_memory_use(lab);
     assert_eq!(sync(lab), SyncReport::default());
 }
 
@@ -177,7 +177,7 @@ fn in_as_many_services(lab: &mut Lab) {
     lab.tables.published = (0..PORTS).map(one).collect();
     lab.tables.published_v6 = lab.tables.published.iter().map(in_ipv6).collect();
     sync(lab);
-    takes_little_memory(lab);
+    assert_low_memory_use(lab);
     // A service grows beyond all others, and takes a table from one of them.
     let port = FIRST + 4;
     assert!(!has_table(lab, port));

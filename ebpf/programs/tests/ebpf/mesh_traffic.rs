@@ -41,7 +41,7 @@ fn mesh_at(hook: Hook) -> Lab {
 }
 
 #[test]
-fn a_published_port_answers_on_every_node_with_the_client_kept() {
+fn published_port_works_on_every_node_and_keeps_client_address() {
     let mut lab = mesh();
     for node in 1..=3 {
         let output: Vec<String> = (0..16)
@@ -63,7 +63,7 @@ fn a_published_port_answers_on_every_node_with_the_client_kept() {
 
 /// For example an office behind a router that has the same 10.0.1.0/24 as a network of the swarm.
 #[test]
-fn clients_with_an_address_of_the_tasks_subnets_are_answered() {
+fn clients_with_address_in_task_subnet_get_replies() {
     let lab = mesh();
     for source in [app(77), ingress(77)] {
         lab.client.ip(&format!("address add {source}/32 dev lo"));
@@ -92,7 +92,7 @@ fn the_nodes_own_sockets_reach_published_ports() {
 }
 
 #[test]
-fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
+fn dead_node_is_skipped_and_flows_survive_agent_restart() {
     let mut lab = mesh();
     let listener = lab.containers[0]
         .space
@@ -138,7 +138,7 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
 }
 
 #[test]
-fn much_data_goes_through_published_ports() {
+fn bulk_transfer_through_published_ports() {
     let mut lab = mesh();
     for at in [0, 1] {
         serve_byte_count(&lab.containers[at].space, 90);
@@ -233,7 +233,7 @@ fn a_flow_older_than_the_table_finds_its_task() {
 }
 
 #[test]
-fn a_published_udp_port_answers_from_the_dialed_address() {
+fn published_udp_port_replies_from_dialed_address() {
     let mut lab = mesh();
     for at in [0, 1] {
         let socket = lab.containers[at]
@@ -296,19 +296,19 @@ fn a_published_udp_port_answers_from_the_dialed_address() {
 }
 
 #[test]
-fn filters_of_older_kernels_do_the_same() {
+fn clsact_filters_behave_the_same() {
     let mut lab = mesh_at(Hook::Clsact);
-    let all_answer = |lab: &Lab| {
+    let assert_all_respond = |lab: &Lab| {
         for node in 1..=3 {
             let output = fetch(&lab.client, node_address(node), 8080).expect("published");
             assert!(output.ends_with(&format!(" {CLIENT}")), "{output}");
         }
     };
-    all_answer(&lab);
+    assert_all_respond(&lab);
     for node in &mut lab.nodes {
         drop(node.datapath.take());
     }
-    all_answer(&lab);
+    assert_all_respond(&lab);
     for node in &mut lab.nodes {
         node.open();
     }
@@ -319,7 +319,7 @@ fn filters_of_older_kernels_do_the_same() {
             .all(|r| r.attached.is_empty() && r.detached.is_empty()),
         "{reports:?}"
     );
-    all_answer(&lab);
+    assert_all_respond(&lab);
     // Leaving the swarm takes the filters away.
     let node = &mut lab.nodes[0];
     let datapath = node.datapath.take().expect("open");

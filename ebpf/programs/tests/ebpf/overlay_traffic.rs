@@ -48,9 +48,9 @@ fn containers_reach_each_other_and_only_their_network() {
         "task2 10.0.1.10"
     );
     lab.network(4098, "10.0.2.0/24", false);
-    let stranger = lab.container(0, &[(4098, Ipv4Addr::new(10, 0, 2, 10))]);
+    let outsider = lab.container(0, &[(4098, Ipv4Addr::new(10, 0, 2, 10))]);
     lab.sync();
-    assert!(fetch(&lab.containers[stranger].space, app(11), 80).is_err());
+    assert!(fetch(&lab.containers[outsider].space, app(11), 80).is_err());
 }
 
 /// The second subnet's containers have the first one's gateway, as the driver gives it to them.
@@ -93,7 +93,7 @@ fn subnets_of_a_network_reach_each_other() {
 }
 
 #[test]
-fn a_vip_reaches_all_tasks_and_answers_for_none() {
+fn vip_reaches_all_tasks_and_rejects_without_backends() {
     let mut lab = application();
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
@@ -182,7 +182,7 @@ fn a_task_reaches_itself_by_its_own_vip() {
 
 /// The task sees the same 4-tuple in both cases, and so does the flow table.
 #[test]
-fn a_client_calls_a_task_itself_from_the_port_it_called_the_vip_from() {
+fn client_reuses_source_port_for_vip_and_task() {
     let lab = application();
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
@@ -251,7 +251,7 @@ fn a_flow_to_a_task_of_a_dead_node_ends_with_a_reset() {
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     assert!(lab.nodes[0].drops(DropReason::DeadNode) > 0);
     assert_refused(&lab.containers[0].space, app(2), 80);
-    // The node answers again.
+    // The node responds again.
     lab.nodes[0].liveness().mark(2, true).expect("mark");
     serve(&lab.containers[2].space, 81, "task2");
     assert!(
@@ -262,7 +262,7 @@ fn a_flow_to_a_task_of_a_dead_node_ends_with_a_reset() {
 }
 
 #[test]
-fn a_spoofing_container_is_silenced_and_counted() {
+fn spoofed_packets_are_dropped_and_counted() {
     let mut lab = application();
     serve(&lab.containers[1].space, 80, "task1");
     let space = &lab.containers[0].space;
@@ -279,12 +279,12 @@ fn a_spoofing_container_is_silenced_and_counted() {
 }
 
 #[test]
-fn much_data_arrives_whatever_the_containers_think_of_the_mtu() {
+fn bulk_transfer_works_with_any_container_mtu() {
     let lab = application();
     for at in [1, 2] {
         serve_byte_count(&lab.containers[at].space, 80);
     }
-    // A container that was given a larger MTU than the tunnel carries is told the right one.
+    // A container that was given a larger MTU than the tunnel carries learns the right one.
     lab.containers[0].space.ip("link set eth0 mtu 1500");
     lab.nodes[0].space.ip("link set v1x0 mtu 1500");
     let client = &lab.containers[0].space;
@@ -296,7 +296,7 @@ fn much_data_arrives_whatever_the_containers_think_of_the_mtu() {
 }
 
 #[test]
-fn much_data_arrives_where_network_cards_cut_nothing() {
+fn bulk_transfer_works_without_segmentation_offload() {
     let lab = application();
     serve_byte_count(&lab.containers[2].space, 80);
     // This is smaller than any GSO packet, so the kernel segments these packets itself, after our
@@ -306,7 +306,7 @@ fn much_data_arrives_where_network_cards_cut_nothing() {
 }
 
 #[test]
-fn a_datagram_too_big_for_the_tunnel_is_answered() {
+fn oversized_datagram_gets_icmp_error() {
     let mut lab = application();
     lab.containers[0].space.ip("link set eth0 mtu 1500");
     lab.nodes[0].space.ip("link set v1x0 mtu 1500");

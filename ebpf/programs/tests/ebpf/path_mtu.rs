@@ -1,4 +1,4 @@
-//! Tests path MTU discovery: the sender of an oversized packet must be told which size fits. The senders are
+//! Tests path MTU discovery: the sender of an oversized packet must learn which size fits. The senders are
 //! containers, clients of published ports, tasks, and nodes on networks with different MTUs.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -91,7 +91,7 @@ fn discovered_mtu_from(space: &NetNs, to: Ipv4Addr, port: u16, own: i32) -> i32 
 }
 
 #[test]
-fn senders_are_told_what_fits() {
+fn senders_learn_path_mtu() {
     let mut lab = lab();
     let container = &lab.containers[0].space;
     assert_eq!(discovered_mtu(container, app(11), 53), 1450, "to a container");
@@ -120,7 +120,7 @@ fn senders_are_told_what_fits() {
 /// A router between a client and the entry node sends its ICMP error to that node. The error must reach the
 /// task.
 #[test]
-fn a_task_is_told_what_fits_to_its_client() {
+fn task_learns_path_mtu_to_client() {
     let lab = lab();
     let task = lab.containers[0].space.run(|| UdpSocket::bind((ingress(10), 53)));
     let task = task.expect("bind");
@@ -128,10 +128,10 @@ fn a_task_is_told_what_fits_to_its_client() {
     for entry in [1, 3] {
         let client = lab.client.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
         client.send_to(b"?", (node_address(entry), PORT)).expect("send");
-        let (_, peer) = task.recv_from(&mut [0; 16]).expect("asked");
-        let answers = task.try_clone().expect("clone");
-        answers.connect(peer).expect("connect");
-        let before = path_mtu(&answers);
+        let (_, peer) = task.recv_from(&mut [0; 16]).expect("a request");
+        let reply_socket = task.try_clone().expect("clone");
+        reply_socket.connect(peer).expect("connect");
+        let before = path_mtu(&reply_socket);
         // The part of the task's reply that the router quotes.
         let response = Frame {
             source_mac: [0; 6],
@@ -158,17 +158,20 @@ fn a_task_is_told_what_fits_to_its_client() {
             raw.send_to(&error, (node_address(entry), 0)).expect("send");
         });
         assert_eq!(
-            wait_for_path_mtu(&answers, before),
+            wait_for_path_mtu(&reply_socket, before),
             i32::from(fits),
             "by node {entry}"
         );
-        let error = task.take_error().expect("ask").expect("the socket was told, too");
+        let error = task
+            .take_error()
+            .expect("get the error")
+            .expect("the socket got the error too");
         assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));
         // Any client may send again.
         // SAFETY: an address of family AF_UNSPEC ends the association (connect(2)).
         let result = unsafe {
-            let nobody: libc::sockaddr = std::mem::zeroed();
-            libc::connect(task.as_raw_fd(), &nobody, size_of::<libc::sockaddr>() as u32)
+            let unspecified: libc::sockaddr = std::mem::zeroed();
+            libc::connect(task.as_raw_fd(), &unspecified, size_of::<libc::sockaddr>() as u32)
         };
         assert_eq!(result, 0);
     }
@@ -176,12 +179,12 @@ fn a_task_is_told_what_fits_to_its_client() {
 
 /// Covers jumbo frames, the minimum MTU of IPv6, and a mix of the two.
 #[test]
-fn underlays_carry_what_fits_whatever_their_size() {
+fn largest_packet_passes_for_any_underlay_mtu() {
     for underlays in [[9000, 9000], [1280, 1280], [9000, 1280]] {
         let mut lab = Lab::new(2);
         lab.network(APP, "10.0.1.0/24", false);
         let fits = underlays.map(|mtu| mtu - OUTER_HEADERS);
-        let least = fits[0].min(fits[1]);
+        let min_mtu = fits[0].min(fits[1]);
         for (node, address) in [(0, app(10)), (1, app(11))] {
             let container = lab.container(node, &[(APP, address)]);
             lab.set_underlay(node, underlays[node]);
@@ -196,7 +199,7 @@ fn underlays_carry_what_fits_whatever_their_size() {
         for node in [0, 1] {
             lab.tables.networks[0].mtu = fits[node];
             lab.tables.nodes[node].mtu = fits[node];
-            lab.tables.nodes[1 - node].mtu = least;
+            lab.tables.nodes[1 - node].mtu = min_mtu;
             lab.sync_one(node);
         }
         for (from, to) in [(0, 1), (1, 0)] {
@@ -206,17 +209,17 @@ fn underlays_carry_what_fits_whatever_their_size() {
             let own = fits[from] as i32;
             assert_eq!(
                 discovered_mtu_from(sender, address, 53, own),
-                least as i32,
+                min_mtu as i32,
                 "{underlays:?}"
             );
-            let heard = receiver.run(|| UdpSocket::bind("0.0.0.0:54")).expect("bind");
-            heard.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-            let whole = vec![0; least as usize - 28];
+            let listener = receiver.run(|| UdpSocket::bind("0.0.0.0:54")).expect("bind");
+            listener.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+            let largest = vec![0; min_mtu as usize - 28];
             let socket = sender.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
             set_dont_fragment(&socket);
-            socket.send_to(&whole, (address, 54)).expect("send");
-            let length = heard.recv(&mut [0; 9000]).expect("the largest that fits");
-            assert_eq!(length, whole.len(), "{underlays:?}");
+            socket.send_to(&largest, (address, 54)).expect("send");
+            let length = listener.recv(&mut [0; 9000]).expect("the largest that fits");
+            assert_eq!(length, largest.len(), "{underlays:?}");
             serve_byte_count(receiver, 80);
             upload(sender, address, 80).expect("a stream");
         }

@@ -299,7 +299,7 @@ fn a_confined_container_needs_a_rule_for_the_gateway() {
 }
 
 #[test]
-fn a_router_does_not_lead_around_rules() {
+fn router_does_not_bypass_rules() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
     let routed = "192.168.7.0/24".parse().expect("a network");
     lab.tables.routers = vec![RouterEntry {

@@ -10,7 +10,7 @@ use crate::lab::{CLIENT, Lab, node_address};
 use crate::workloads::*;
 
 #[test]
-fn a_passed_connection_stays_with_the_stack_when_the_mesh_takes_its_port() {
+fn forwarded_connection_stays_with_stack_when_mesh_takes_port() {
     let mut lab = Lab::new(1);
     lab.network(INGRESS, "10.255.0.0/24", true);
     let task = lab.container(0, &[(INGRESS, ingress(10))]);

@@ -130,8 +130,8 @@ impl Packet {
     ) -> Option<()> {
         cause.get(19)?;
         let header = usize::from(cause[0] & 15) * 4;
-        let whole = word(cause, 6)? & 0x1fff == 0;
-        if cause[0] >> 4 != 4 || header < 20 || !whole || ![TCP, UDP].contains(&cause[9]) {
+        let is_first_fragment = word(cause, 6)? & 0x1fff == 0;
+        if cause[0] >> 4 != 4 || header < 20 || !is_first_fragment || ![TCP, UDP].contains(&cause[9]) {
             return Some(());
         }
         self.flow = Flow {
@@ -168,11 +168,11 @@ impl Packet {
         self.dont_fragment && self.length > mtu as usize
     }
 
-    fn suspicion(&self) -> Option<DropReason> {
-        let nobody = |address: Ipv4Addr| address.is_loopback() || address.octets()[0] == 0;
+    fn invalid_reason(&self) -> Option<DropReason> {
+        let is_martian = |address: Ipv4Addr| address.is_loopback() || address.octets()[0] == 0;
         if self.carried == TCP && (8..20).contains(&self.offset) {
             Some(DropReason::OverlappingFragment)
-        } else if nobody(self.source) || nobody(self.destination) || self.source.octets()[0] >= 224 {
+        } else if is_martian(self.source) || is_martian(self.destination) || self.source.octets()[0] >= 224 {
             Some(DropReason::Martian)
         } else if self.source == self.destination {
             Some(DropReason::Land)
@@ -315,7 +315,7 @@ impl Reference {
                 .map(|ports| ports.iter().copied().collect())
                 .unwrap_or_default();
         }
-        // For its flow, a fragmented ICMP error counts as an error about whole packets.
+        // For its flow, a fragmented ICMP error counts as an error about unfragmented packets.
         if packet.more && !packet.is_error {
             self.fragments.entry(key).or_default().insert(own);
         }
@@ -327,14 +327,14 @@ impl Reference {
             return drop(DropReason::Malformed);
         };
         // The MAC address that belongs to a forged source is as wrong as the source.
-        let goes_with_source = frame[6..8] == [0x02, 0x42] && frame[8..12] == packet.source.octets();
-        if !goes_with_source && !self.has_mac(ifindex, &frame[6..12]) {
+        let mac_matches_source = frame[6..8] == [0x02, 0x42] && frame[8..12] == packet.source.octets();
+        if !mac_matches_source && !self.has_mac(ifindex, &frame[6..12]) {
             return drop(DropReason::SpoofedMac);
         }
         let Some(vni) = self.owned(ifindex, packet.source) else {
             return drop(DropReason::SpoofedAddress);
         };
-        if let Some(reason) = packet.suspicion() {
+        if let Some(reason) = packet.invalid_reason() {
             return drop(reason);
         }
         if packet.destination.octets()[0] >= 224 {
@@ -506,7 +506,7 @@ impl Reference {
         if is_plain && packet.carried == UDP && packet.flow.destination_port == TUNNEL_PORT {
             return vec![Verdict::Pass];
         }
-        if let Some(reason) = packet.suspicion() {
+        if let Some(reason) = packet.invalid_reason() {
             return drop(reason);
         }
         let syn = packet.carried == TCP && packet.opens();
@@ -540,7 +540,7 @@ impl Reference {
         if !is_placeholder(packet.destination) {
             return drop(DropReason::HostToOverlay);
         }
-        if let Some(reason) = packet.suspicion() {
+        if let Some(reason) = packet.invalid_reason() {
             return drop(reason);
         }
         // No port has a floating IP of its own here.

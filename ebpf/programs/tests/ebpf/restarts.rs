@@ -1,5 +1,5 @@
 //! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach
-//! programs. Also tests that quiet connections survive an upgrade, and that the old programs stay if the
+//! programs. Also tests that idle connections survive an upgrade, and that the old programs stay if the
 //! kernel refuses the new ones. See `traffic_generator.rs` for the traffic itself.
 
 use std::collections::BTreeSet;
@@ -190,7 +190,7 @@ fn attach_by(lab: &mut Lab, hook: Hook) {
 }
 
 #[test]
-fn another_kind_of_hook_loses_no_packet() {
+fn changing_hook_type_loses_no_packet() {
     let mut lab = lab(Hook::Tcx);
     // The qdisc is created once and kept, because the kernel stops an interface for some milliseconds to
     // create it (`dev_deactivate` in qdisc_graft).
@@ -236,7 +236,7 @@ fn established(lab: &mut Lab) -> u64 {
 }
 
 #[test]
-fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
+fn idle_flows_migrate_unless_layout_is_unknown() {
     for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
         let mut streams = idle_connections(&lab);
@@ -249,7 +249,7 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
         start_all(&mut lab);
         assert_eq!(established(&mut lab), before, "copied without a packet of theirs");
         for stream in &mut streams {
-            assert_eq!(exchange(stream).expect("goes on"), "said\n");
+            assert_eq!(exchange(stream).expect("still open"), "said\n");
         }
         // A downgrade: this build cannot read the flows of a later build.
         kill_all(&mut lab);
@@ -257,7 +257,7 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
         start_all(&mut lab);
         assert_eq!(established(&mut lab), 0);
         for stream in &mut streams {
-            let error = exchange(stream).expect_err("an answer from nowhere");
+            let error = exchange(stream).expect_err("an unexpected response");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
         }
         assert_eq!(idle_connections(&lab).len(), streams.len(), "new ones open");
@@ -293,7 +293,7 @@ fn code(object: &[u8]) -> Vec<Range<usize>> {
     let sections: Vec<_> = headers
         .filter(|header| number(header + 8, 8) & EXECUTABLE != 0)
         .map(|header| (number(header + 0x18, 8), number(header + 0x20, 8)))
-        .map(|(begin, length)| begin..begin + length)
+        .map(|(offset, length)| offset..offset + length)
         .collect();
     assert!(!sections.is_empty(), "no code in the object");
     sections
@@ -325,11 +325,11 @@ fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
         let newer_pins = node.config.pin_dir.join(format!("v{}", node.build.layout + 1));
         assert!(!newer_pins.exists(), "maps of programs that never ran");
         for stream in &mut streams {
-            assert_eq!(exchange(stream).expect("goes on"), "said\n");
+            assert_eq!(exchange(stream).expect("still open"), "said\n");
         }
         start_all(&mut lab);
         for stream in &mut streams {
-            assert_eq!(exchange(stream).expect("goes on"), "said\n");
+            assert_eq!(exchange(stream).expect("still open"), "said\n");
         }
     }
 }
@@ -338,17 +338,17 @@ fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
 /// second node.
 fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
     let task = &lab.containers[2].space;
-    let ways = [
+    let paths = [
         (&lab.client, node_address(1), port),
         (&lab.containers[0].space, app(VIP), SERVICE),
     ];
-    let opened = ways.map(|(from, to, port)| {
+    let opened = paths.map(|(from, to, port)| {
         let before = sockets(task, ESTABLISHED);
         let connect = |_| {
             let stream = from.run(|| TcpStream::connect_timeout(&(to, port).into(), IO_TIMEOUT));
             let mut stream = stream.expect("connect");
             stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-            assert_eq!(exchange(&mut stream).expect("an answer"), "said\n");
+            assert_eq!(exchange(&mut stream).expect("a response"), "said\n");
             stream
         };
         let streams: Vec<TcpStream> = (0..16).map(connect).collect();
@@ -358,7 +358,7 @@ fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
 }
 
 #[test]
-fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
+fn node_without_agent_keeps_flows_and_is_deprioritized() {
     let mut lab = lab(kernel_hook());
     let streams = idle_connections(&lab);
     let is_elsewhere = |stream: &TcpStream| stream.peer_addr().is_ok_and(|to| to.port() == ELSEWHERE);
@@ -367,7 +367,7 @@ fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     let mut liveness = lab.nodes[0].with(|d| d.liveness()).expect("handles");
     liveness.mark_agent_down(2).expect("mark");
     for stream in elsewhere.iter_mut().chain(&mut others) {
-        assert_eq!(exchange(stream).expect("goes on"), "said\n");
+        assert_eq!(exchange(stream).expect("still open"), "said\n");
     }
     let entry = node_address(1);
     lab.tables.published.push(PublishedEntry {
@@ -393,11 +393,11 @@ fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
 /// Sends more than it reads, so that the close sends a reset. The client's port is then free at once.
 fn close_with_reset(mut stream: TcpStream) {
     stream.write_all(b"unread\n").expect("write");
-    while stream.peek(&mut [0; 7]).expect("answer") < 7 {}
+    while stream.peek(&mut [0; 7]).expect("a response") < 7 {}
 }
 
 #[test]
-fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
+fn new_connection_is_not_mistaken_for_old_on_node_without_agent() {
     let mut lab = lab(kernel_hook());
     lab.tables.published.push(PublishedEntry {
         target_port: SERVICE,
@@ -413,7 +413,7 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
             .run(|| TcpStream::connect((node_address(1), BOTH)))
             .expect("connect");
         stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-        assert_eq!(exchange(&mut stream).expect("an answer"), "said\n");
+        assert_eq!(exchange(&mut stream).expect("a response"), "said\n");
         stream
     };
     let mut liveness = lab.nodes[0].with(|d| d.liveness()).expect("handles");
@@ -430,7 +430,7 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
         let mut streams: Vec<TcpStream> = (0..16).map(|_| connect()).collect();
         liveness.mark(2, true).expect("unmark");
         for stream in &mut streams {
-            assert_eq!(exchange(stream).expect("goes on"), "said\n");
+            assert_eq!(exchange(stream).expect("still open"), "said\n");
         }
         streams.into_iter().for_each(close_with_reset);
     }
@@ -441,17 +441,17 @@ const ESTABLISHED: &str = "01";
 const LAST_ACK: &str = "09";
 
 /// How many connections of the task are in this state.
-fn sockets(task: &NetNs, wanted: &str) -> usize {
+fn sockets(task: &NetNs, expected: &str) -> usize {
     let sockets = task.run(|| std::fs::read_to_string("/proc/thread-self/net/tcp"));
     let text = sockets.expect("procfs");
     let states = text
         .lines()
         .filter_map(|line| line.split_ascii_whitespace().nth(3));
-    states.filter(|state| *state == wanted).count()
+    states.filter(|state| *state == expected).count()
 }
 
 #[test]
-fn a_node_that_was_taken_for_dead_hears_the_last_acknowledgements() {
+fn node_marked_dead_receives_final_acks() {
     let mut lab = lab(kernel_hook());
     let streams = idle_connections(&lab);
     let mut liveness = lab.nodes[0].liveness();

@@ -1,5 +1,5 @@
 //! Tests that connections stay with their task while the service is scaled and the nodes get the new tables
-//! one by one. The same must hold when the floating IP moves or its holder dies.
+//! one by one. The same must hold when the floating IP moves or its active node dies.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -89,7 +89,7 @@ fn publish(lab: &mut Lab, count: u8, draining: &[u8]) {
     lab.tables.published = vec![tcp, udp];
 }
 
-/// A connection and the task that answers it.
+/// A connection and the task that serves it.
 struct Session {
     stream: TcpStream,
     task: u8,
@@ -107,7 +107,7 @@ fn sessions(lab: &Lab, count: usize) -> Vec<Session> {
         let address = (IpAddr::V4(ADDRESS), 8080).into();
         let mut stream = TcpStream::connect_timeout(&address, IO_TIMEOUT).expect("connect");
         stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-        let task = exchange(&mut stream).expect("answered");
+        let task = exchange(&mut stream).expect("a response");
         Session { stream, task }
     };
     lab.client.run(|| (0..count).map(|_| open()).collect())
@@ -132,7 +132,7 @@ fn enter_at(lab: &mut Lab, node: usize) {
 }
 
 #[test]
-fn scaling_and_another_entry_at_the_same_time() {
+fn scaling_while_entry_node_changes() {
     let mut lab = lab();
     let mut all = sessions(&lab, CONNECTIONS);
     let steps: [(u8, &[u8]); 4] = [(7, &[]), (7, &[6]), (6, &[]), (8, &[])];
@@ -144,7 +144,7 @@ fn scaling_and_another_entry_at_the_same_time() {
             for entry in [(node + 1) % 3, node] {
                 enter_at(&mut lab, entry);
                 let when = format!(
-                    "{count} tasks, told up to node {}, entered at {}",
+                    "{count} tasks, synced up to node {}, entered at {}",
                     node + 1,
                     entry + 1
                 );
@@ -171,7 +171,7 @@ fn connections_outlive_a_service_that_grows_fourfold() {
         lab.sync_one(node);
         for entry in 0..3 {
             enter_at(&mut lab, entry);
-            let when = format!("told up to node {}, entered at {}", node + 1, entry + 1);
+            let when = format!("synced up to node {}, entered at {}", node + 1, entry + 1);
             assert_all_alive(&mut all, &[], &when);
         }
     }
@@ -180,7 +180,7 @@ fn connections_outlive_a_service_that_grows_fourfold() {
 /// The entry node knows a new task first, and sends connections to that task's node. That node gives them to
 /// an old task of any rank.
 #[test]
-fn connections_that_begin_while_tables_differ_go_on() {
+fn connections_opened_while_tables_differ_survive() {
     let mut lab = lab();
     publish(&mut lab, 4, &[]);
     lab.sync();
@@ -193,7 +193,7 @@ fn connections_that_begin_while_tables_differ_go_on() {
 }
 
 #[test]
-fn the_holder_dies_right_after_scaling() {
+fn active_node_dies_right_after_scaling() {
     let mut lab = lab();
     let mut all = sessions(&lab, CONNECTIONS);
     publish(&mut lab, 8, &[]);
@@ -302,7 +302,7 @@ fn open(lab: &Lab, count: usize) -> Vec<(UdpSocket, u8)> {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
         socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         socket.connect((ADDRESS, 5353)).expect("connect");
-        let task = query_task(&socket).expect("answered");
+        let task = query_task(&socket).expect("a response");
         (socket, task)
     };
     lab.client.run(|| (0..count).map(one).collect())
@@ -324,7 +324,7 @@ fn datagrams_stay_with_their_task_too() {
     for node in 0..3 {
         lab.sync_one(node);
         enter_at(&mut lab, (node + 1) % 3);
-        assert_same_tasks(&flows, &format!("told up to node {}", node + 1));
+        assert_same_tasks(&flows, &format!("synced up to node {}", node + 1));
     }
     // New flows begin while all nodes search their history. All flows must continue after the search has
     // ended.

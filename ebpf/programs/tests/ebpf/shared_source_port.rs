@@ -102,30 +102,30 @@ impl Session {
     fn assert_alive(&mut self, when: &str) {
         let line = format!("{} {}\n", self.port, self.node);
         let mut output = String::new();
-        let told = self
+        let result = self
             .stream
             .get_mut()
             .write_all(line.as_bytes())
             .and_then(|()| self.stream.read_line(&mut output));
         assert_eq!(
             output, line,
-            "from {} to node {}, {when}: {told:?}",
+            "from {} to node {}, {when}: {result:?}",
             self.port, self.node
         );
     }
 }
 
 #[test]
-fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
+fn connections_from_one_port_to_several_nodes_stay_distinct() {
     let mut lab = lab();
     let mut sessions: Vec<Session> = (40_000..40_016)
         .flat_map(|port| NODES.map(|node| (port, node)))
         .map(|(port, node)| Session::open(&lab, port, node))
         .collect();
-    let all_go_on = |sessions: &mut Vec<Session>, when: &str| {
+    let assert_all_alive = |sessions: &mut Vec<Session>, when: &str| {
         sessions.iter_mut().for_each(|session| session.assert_alive(when));
     };
-    all_go_on(&mut sessions, "opened");
+    assert_all_alive(&mut sessions, "opened");
     let mut seen: Vec<SocketAddr> = sessions.iter().map(|session| session.seen).collect();
     assert!(
         seen.iter().all(|seen| seen.ip() == IpAddr::V4(CLIENT)),
@@ -139,7 +139,7 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
     // The rows now rank tasks on other nodes first, and the flows are still found.
     publish(&mut lab, 3);
     lab.sync();
-    all_go_on(&mut sessions, "the service was scaled");
+    assert_all_alive(&mut sessions, "the service was scaled");
     // A new agent, and then an agent with new maps.
     for layout in [0, 1] {
         for node in &mut lab.nodes {
@@ -148,30 +148,30 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
             node.open();
         }
         lab.sync();
-        all_go_on(&mut sessions, &format!("a new agent, layout + {layout}"));
+        assert_all_alive(&mut sessions, &format!("a new agent, layout + {layout}"));
     }
     // Without the flow that had the port first.
     sessions.retain(|session| session.seen.port() != session.port);
-    all_go_on(&mut sessions, "the first of each port closed");
+    assert_all_alive(&mut sessions, "the first of each port closed");
     assert_eq!(lab.nodes[0].drops(DropReason::FlowCollision), 0);
 }
 
 /// The task closes first, so its socket is in TIME_WAIT. It would mistake a new connection with the same
 /// tuple for the old one.
 #[test]
-fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
+fn port_just_used_for_another_node_connects_immediately() {
     let mut lab = lab();
     serve(&lab.containers[0].space, 90, "task");
     lab.tables.published[0].target_port = 90;
     lab.sync();
     for port in 41_000..41_040 {
         for node in NODES {
-            let begin = Datapath::now().expect("a clock");
+            let start = Datapath::now().expect("a clock");
             let mut stream = connect_from(&lab.client, port, node_address(node), PORT).expect("published");
-            let took = Datapath::now().expect("a clock") - begin;
+            let elapsed = Datapath::now().expect("a clock") - start;
             // A delay without a retransmission comes from the scheduler.
             assert!(
-                retransmitted(&stream) == 0 || took < Duration::from_millis(900),
+                retransmitted(&stream) == 0 || elapsed < Duration::from_millis(900),
                 "a SYN from port {port} timed out"
             );
             let mut response = String::new();
@@ -182,7 +182,7 @@ fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
 }
 
 #[test]
-fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
+fn datagrams_from_one_port_get_reply_from_each_node() {
     let lab = lab();
     let socket = lab.client.run(|| UdpSocket::bind("0.0.0.0:40000")).expect("bind");
     socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
@@ -192,7 +192,7 @@ fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
             let to = SocketAddr::new(IpAddr::V4(node_address(node)), PORT);
             socket.send_to(&vec![1; payload], to).expect("send");
             let mut buffer = [0; 64];
-            let (length, from) = socket.recv_from(&mut buffer).expect("answered");
+            let (length, from) = socket.recv_from(&mut buffer).expect("a response");
             assert_eq!(from, to);
             seen.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
         }
@@ -205,7 +205,7 @@ fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
 
 /// The task's ICMP rejection names the translated port, and must reach the socket that has the original port.
 #[test]
-fn refusals_reach_the_socket_whose_port_the_task_does_not_see() {
+fn refusals_reach_socket_with_substitute_port() {
     let lab = lab();
     // One socket for all nodes: a program that another test is starting may hold a closed socket, and so its
     // port, for a moment.

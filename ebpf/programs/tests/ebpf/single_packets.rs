@@ -445,7 +445,7 @@ fn mesh() -> Vec<Case> {
 }
 
 #[test]
-fn packets_are_treated_as_they_should() {
+fn packets_get_expected_verdicts() {
     let mut lab = lab();
     let veth = |lab: &Lab, container: usize| {
         lab.containers[container].endpoints[0]
@@ -600,10 +600,10 @@ fn only_the_echo_of_another_node_is_sent_back() {
 
 /// Probes between nodes pass. Those that test a foreign source address are also recorded for user space.
 #[test]
-fn what_nodes_say_to_each_other_passes_and_foreign_sources_are_noted() {
+fn node_traffic_passes_and_foreign_sources_are_recorded() {
     let mut lab = lab();
-    let mut noted = lab.nodes[0].with(|d| d.foreign_packets()).expect("the map");
-    let payload = |begin: &[u8], length: usize| [begin, &vec![7; length - begin.len()]].concat();
+    let mut recorded = lab.nodes[0].with(|d| d.foreign_packets()).expect("the map");
+    let payload = |prefix: &[u8], length: usize| [prefix, &vec![7; length - prefix.len()]].concat();
     let length = FOREIGN_LENGTH - 28;
     let foreign = payload(&FOREIGN_MAGIC, length);
     for (port, payload, is_noted) in [
@@ -627,7 +627,7 @@ fn what_nodes_say_to_each_other_passes_and_foreign_sources_are_noted() {
         };
         let outcome = lab.nodes[0].with(|d| d.test_run(Program::Uplink, &packet));
         assert_eq!(outcome.expect("run").verdict, Verdict::Pass, "{port}");
-        let kept = noted.take().expect("read");
+        let kept = recorded.take().expect("read");
         let expected = is_noted.then(|| &bytes[14..]);
         assert_eq!(kept.as_ref().map(|packet| &packet[..]), expected, "{port}");
     }

@@ -34,7 +34,7 @@ struct Function {
 type Targets = BTreeMap<u64, (usize, Option<u64>)>;
 
 /// Frame and calls of a function.
-fn read(code: &[u8], begin: Location, targets: &Targets) -> (u32, BTreeSet<Location>) {
+fn read(code: &[u8], start: Location, targets: &Targets) -> (u32, BTreeSet<Location>) {
     let mut frame = 0;
     let mut calls = BTreeSet::new();
     let mut at = 0;
@@ -44,16 +44,16 @@ fn read(code: &[u8], begin: Location, targets: &Targets) -> (u32, BTreeSet<Locat
         let offset = i32::from(i16::from_le_bytes([o0, o1]));
         let constant = i32::from_le_bytes([c0, c1, c2, c3]);
         let class = operation & 7;
-        let place = begin.1 + at as u64;
+        let location = start.1 + at as u64;
         // The address of a function is passed to a helper, which calls it on top of this frame.
-        if let Some((section, address)) = targets.get(&place).filter(|_| operation == WIDE) {
+        if let Some((section, address)) = targets.get(&location).filter(|_| operation == WIDE) {
             calls.insert((*section, address.unwrap_or(constant as u64)));
         }
         if operation == CALL && source == PSEUDO_CALL {
             let distance = 8 * (i64::from(constant) + 1);
-            calls.insert(match targets.get(&place) {
+            calls.insert(match targets.get(&location) {
                 Some((section, address)) => (*section, address.unwrap_or(distance as u64)),
-                None => (begin.0, (place as i64 + distance) as u64),
+                None => (start.0, (location as i64 + distance) as u64),
             });
         }
         let is_load = class == LOAD && source == FRAME_POINTER;
@@ -81,7 +81,7 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
         };
         let section = object.section_by_index(index).expect("section of a function");
         let mut targets = BTreeMap::new();
-        for (place, relocation) in section.relocations() {
+        for (location, relocation) in section.relocations() {
             let RelocationTarget::Symbol(target) = relocation.target() else {
                 continue;
             };
@@ -93,24 +93,24 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
             };
             if let Some(section) = target.section_index().filter(is_code) {
                 let is_function = target.kind() == SymbolKind::Text;
-                targets.insert(place, (section.0, is_function.then(|| target.address())));
+                targets.insert(location, (section.0, is_function.then(|| target.address())));
             }
         }
         let code = section
             .data_range(symbol.address(), symbol.size())
             .expect("a section's data");
-        let place = (index.0, symbol.address());
-        let (frame, calls) = read(code.expect("a function's code"), place, &targets);
+        let location = (index.0, symbol.address());
+        let (frame, calls) = read(code.expect("a function's code"), location, &targets);
         let name = symbol.name().unwrap_or_default().to_string();
-        functions.insert(place, Function { name, frame, calls });
+        functions.insert(location, Function { name, frame, calls });
     }
     functions
 }
 
 /// Returns the max stack use of any call chain, and that chain.
-fn deepest(functions: &BTreeMap<Location, Function>, place: Location) -> (u32, Vec<String>) {
-    let Some(function) = functions.get(&place) else {
-        panic!("a call leads to {place:?}, where no function is");
+fn deepest(functions: &BTreeMap<Location, Function>, location: Location) -> (u32, Vec<String>) {
+    let Some(function) = functions.get(&location) else {
+        panic!("a call leads to {location:?}, where no function is");
     };
     let below = function.calls.iter().map(|call| deepest(functions, *call));
     let (depth, mut chain) = below.max().unwrap_or_default();
@@ -119,12 +119,15 @@ fn deepest(functions: &BTreeMap<Location, Function>, place: Location) -> (u32, V
 }
 
 #[test]
-fn the_stack_is_deep_enough_on_every_kernel() {
+fn stack_depth_is_within_limit_on_every_kernel() {
     let file = skep_ebpf_loader::Build::EMBEDDED.object.to_vec();
     let object = object::File::parse(&*file).expect("an ELF file");
     let functions = functions(&object);
     let called: BTreeSet<&Location> = functions.values().flat_map(|function| &function.calls).collect();
-    let programs: Vec<&Location> = functions.keys().filter(|place| !called.contains(place)).collect();
+    let programs: Vec<&Location> = functions
+        .keys()
+        .filter(|location| !called.contains(location))
+        .collect();
     assert!(programs.len() > 10, "{} programs", programs.len());
     let mut deepest_of_all = 0;
     for program in programs {

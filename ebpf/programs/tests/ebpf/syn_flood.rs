@@ -1,4 +1,4 @@
-//! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new
+//! Tests a SYN flood over the wire against a published port: open connections survive, and nearly all new
 //! clients get in. See `flow_table_pressure.rs` for floods of single test packets.
 
 use std::collections::HashMap;
@@ -79,8 +79,8 @@ fn send_flood(space: &NetNs, frames: &mut [Vec<u8>], max_rate: f64, over: &Atomi
     let ifindex = space.ifindex("eth0");
     space.run(|| {
         let socket = packet_socket(ifindex);
-        let begin = Datapath::now().expect("a clock");
-        let elapsed = || Datapath::now().expect("a clock") - begin;
+        let start = Datapath::now().expect("a clock");
+        let elapsed = || Datapath::now().expect("a clock") - start;
         let mut sent: u64 = 0;
         let mut at = 0;
         while !over.load(Ordering::Relaxed) {
@@ -144,13 +144,13 @@ fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     let mut frames: Vec<Vec<u8>> = (0..CLIENTS).map(first_packet).collect();
     let over = AtomicBool::new(false);
     // A SYN is processed on the CPU that sends it.
-    let storms = std::thread::available_parallelism().map_or(1, |cpus| cpus.get());
-    let most = RATE / storms as f64;
-    let share = frames.len().div_ceil(storms);
+    let threads = std::thread::available_parallelism().map_or(1, |cpus| cpus.get());
+    let max_rate = RATE / threads as f64;
+    let share = frames.len().div_ceil(threads);
     let (sent, rate, tried, opened) = std::thread::scope(|scope| {
-        let storming: Vec<_> = frames
+        let handles: Vec<_> = frames
             .chunks_mut(share)
-            .map(|frames| scope.spawn(|| send_flood(&lab.client, frames, most, &over)))
+            .map(|frames| scope.spawn(|| send_flood(&lab.client, frames, max_rate, &over)))
             .collect();
         let end = StopGuard(&over);
         let connecting = scope.spawn(|| connect_in_parallel(&lab.client));
@@ -160,8 +160,10 @@ fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
         }
         let (tried, opened) = connecting.join().expect("the clients");
         drop(end);
-        let storms = storming.into_iter().map(|storm| storm.join().expect("the flood"));
-        let (sent, rate) = storms.fold((0, 0.0), |all, one| (all.0 + one.0, all.1 + one.1));
+        let results = handles
+            .into_iter()
+            .map(|handle| handle.join().expect("the flood"));
+        let (sent, rate) = results.fold((0, 0.0), |all, one| (all.0 + one.0, all.1 + one.1));
         (sent, rate, tried, opened)
     });
     let mut opened = accept_all(&listener, opened);

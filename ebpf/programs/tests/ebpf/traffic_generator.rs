@@ -95,7 +95,7 @@ struct Lane {
     stream: JoinHandle<(u32, Vec<String>)>,
 }
 
-/// Traffic under way.
+/// Running traffic.
 pub struct Load {
     stop: Arc<AtomicBool>,
     sender: JoinHandle<Vec<u64>>,
@@ -182,10 +182,10 @@ impl Lane {
 /// Sends numbered datagrams on all sockets, paced each millisecond to match `rate`. Returns how many each
 /// socket sent.
 fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
-    let begin = Datapath::now().expect("a clock");
+    let start = Datapath::now().expect("a clock");
     let mut sent = 0_u64;
     while !stop.load(Ordering::Relaxed) {
-        let due = (Datapath::now().expect("a clock") - begin).as_micros() as u64 * rate / 1_000_000;
+        let due = (Datapath::now().expect("a clock") - start).as_micros() as u64 * rate / 1_000_000;
         // On a busy machine, the sender can be many seconds behind.
         while sent < due && !stop.load(Ordering::Relaxed) {
             for socket in sockets {
@@ -226,17 +226,17 @@ fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     let mut count = 0;
     let mut failed = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        let begin = Datapath::now().expect("a clock");
-        let asked = request(to);
-        let took = Datapath::now().expect("a clock") - begin;
+        let start = Datapath::now().expect("a clock");
+        let result = request(to);
+        let elapsed = Datapath::now().expect("a clock") - start;
         count += 1;
-        match asked {
+        match result {
             // A delay without a retransmission comes from the scheduler.
-            Ok((9, resent)) if resent == 0 || took < LATE_THRESHOLD => {}
+            Ok((9, resent)) if resent == 0 || elapsed < LATE_THRESHOLD => {}
             Ok((length, resent)) => failed.push(format!(
-                "{length} bytes after {took:?} and {resent} retransmissions"
+                "{length} bytes after {elapsed:?} and {resent} retransmissions"
             )),
-            Err(error) => failed.push(format!("{error} after {took:?}")),
+            Err(error) => failed.push(format!("{error} after {elapsed:?}")),
         }
         sleep(CONNECT_INTERVAL);
     }
@@ -289,11 +289,11 @@ pub fn capacity(routes: &[Route<'_>]) -> u64 {
         let socket = socket.expect("bind");
         enlarge_buffer(&socket);
         socket.connect(route.to).expect("connect");
-        let begin = Datapath::now().expect("a clock");
+        let start = Datapath::now().expect("a clock");
         let mut sent = 0_u64;
         let mut back = 0_u64;
         socket.set_nonblocking(true).expect("no waiting");
-        while Datapath::now().expect("a clock") - begin < time {
+        while Datapath::now().expect("a clock") - start < time {
             // Keeps no more datagrams in flight than a kernel queue holds.
             if sent - back < 200 && socket.send(&sent.to_ne_bytes()).is_ok() {
                 sent += 1;
@@ -302,8 +302,8 @@ pub fn capacity(routes: &[Route<'_>]) -> u64 {
                 back += 1;
             }
         }
-        let took = (Datapath::now().expect("a clock") - begin).as_secs_f64();
-        rates.push(back as f64 / took);
+        let elapsed = (Datapath::now().expect("a clock") - start).as_secs_f64();
+        rates.push(back as f64 / elapsed);
     }
     let mean = rates.iter().sum::<f64>() / rates.len() as f64;
     println!("capacity of each path alone: {rates:.0?} datagrams a second");

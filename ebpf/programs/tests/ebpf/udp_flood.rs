@@ -13,7 +13,7 @@ use crate::workloads::*;
 /// The address of the sender that floods. The lab's client has it, too.
 const BUSY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);
 
-/// Opens many times more flows from [`BUSY`] than the tables of half-open flows hold. No task answers them.
+/// Opens many times more flows from [`BUSY`] than the tables of half-open flows hold. No task replies.
 fn flood(lab: &mut Lab) {
     let uplink = lab.nodes[0].uplink;
     lab.nodes[0].with(|datapath| {
@@ -43,7 +43,7 @@ fn flood(lab: &mut Lab) {
 }
 
 #[test]
-fn a_slow_first_answer_arrives_after_another_senders_flood() {
+fn slow_first_reply_survives_flood_from_another_sender() {
     let mut lab = Lab::with_flows(8192);
     lab.network(INGRESS, "10.255.0.0/24", true);
     lab.container(0, &[(INGRESS, ingress(10))]);
@@ -56,31 +56,31 @@ fn a_slow_first_answer_arrives_after_another_senders_flood() {
     let task = lab.containers[0].space.run(|| UdpSocket::bind("0.0.0.0:80"));
     let task = task.expect("bind");
     task.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-    let ask = |lab: &Lab, address: Ipv4Addr| {
+    let send_request = |lab: &Lab, address: Ipv4Addr| {
         let client = lab.client.run(|| UdpSocket::bind((address, 0))).expect("bind");
         client.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         client.connect((node_address(1), PORT)).expect("connect");
-        client.send(b"?").expect("ask");
-        let (_, seen) = task.recv_from(&mut [0; 1]).expect("the task hears");
+        client.send(b"?").expect("send");
+        let (_, seen) = task.recv_from(&mut [0; 1]).expect("the task receives");
         (client, seen)
     };
 
-    let waiting = ask(&lab, crate::lab::CLIENT);
+    let waiting = send_request(&lab, crate::lab::CLIENT);
     flood(&mut lab);
     // The busy sender may be a proxy, so it is still served.
-    let busy = [(); 200].map(|()| ask(&lab, BUSY));
+    let busy = [(); 200].map(|()| send_request(&lab, BUSY));
     for (client, seen) in [&waiting].into_iter().chain(&busy) {
-        task.send_to(b"!", seen).expect("answer");
-        let heard = client.recv(&mut [0; 1]);
-        heard.unwrap_or_else(|error| panic!("{seen} got no answer: {error}"));
+        task.send_to(b"!", seen).expect("reply");
+        let received = client.recv(&mut [0; 1]);
+        received.unwrap_or_else(|error| panic!("{seen} got no response: {error}"));
     }
 
     // A second datagram makes a flow established, and leaves no copy behind.
     let usage = |lab: &mut Lab| lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     let before = usage(&mut lab);
     for (client, _) in &busy {
-        client.send(b"?").expect("ask again");
-        task.recv_from(&mut [0; 1]).expect("the task hears again");
+        client.send(b"?").expect("send again");
+        task.recv_from(&mut [0; 1]).expect("the task receives again");
     }
     let after = usage(&mut lab);
     assert_eq!(after.established.used, 200);

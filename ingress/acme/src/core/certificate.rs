@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_its_names() {
+    fn reads_names_from_certificate() {
         let (chain, key) = self_signed(&["Shop.example.com", "*.example.org"]);
         let (pem, certificate) = bundle(&chain, &key).unwrap();
         let names: Vec<&str> = certificate.names.iter().map(String::as_str).collect();
@@ -122,7 +122,7 @@ mod tests {
 
     /// The values of RFC 9773, 4.1.
     #[test]
-    fn an_acme_server_knows_it_by_its_issuer_and_number() {
+    fn renewal_id_consists_of_issuer_and_serial() {
         let issuer_key = [
             0x69, 0x88, 0x5b, 0x6b, 0x87, 0x46, 0x40, 0x41, 0xe1, 0xb3, 0x7b, 0x84, 0x7b, 0xa0, 0xae, 0x2c,
             0xde, 0x01, 0xc8, 0xd4,
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_certificate_or_key_is_rejected() {
         let ((chain, key), (_, other)) = (self_signed(&["a.example.com"]), self_signed(&["a.example.com"]));
         assert_eq!(bundle(&chain, &other).unwrap_err(), CertificateError::KeyMismatch);
         assert_eq!(bundle(&key, &key).unwrap_err(), CertificateError::NoCertificate);

@@ -34,7 +34,7 @@ pub struct DesiredCertificate {
 impl DesiredCertificate {
     /// Explains why the certificate cannot be ordered, if that is so. `port_error` comes from
     /// [`super::settings::port_error`].
-    pub fn obstacle(&self, dns: &DnsChallenges, port_error: Option<&str>) -> Option<String> {
+    pub fn blocker(&self, dns: &DnsChallenges, port_error: Option<&str>) -> Option<String> {
         let name = self.names.iter().find(|name| dns.find(name).is_none())?;
         match name.strip_prefix("*.") {
             Some(domain) => Some(format!(
@@ -211,8 +211,11 @@ mod tests {
     }
 
     fn titles(state: &ClusterState) -> Vec<String> {
-        let wishes = desired_certificates(&routing_table(state, None).unwrap(), &DnsChallenges::default());
-        wishes.iter().map(|wish| title(&wish.names)).collect()
+        let desired = desired_certificates(&routing_table(state, None).unwrap(), &DnsChallenges::default());
+        desired
+            .iter()
+            .map(|certificate| title(&certificate.names))
+            .collect()
     }
 
     #[test]
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn routers_on_https_want_certificates() {
+    fn https_routers_need_certificates() {
         let mut state = ClusterState::default();
         let shop = [
             ("traefik.enable", "true"),
@@ -279,10 +282,10 @@ mod tests {
             ("traefik.http.routers.hidden.tls", "true"),
         ];
         service(&mut state, "hidden", "hidden", &hidden);
-        let wanted = titles(&state);
+        let desired = titles(&state);
         // A label cannot order a wildcard.
         assert_eq!(
-            wanted,
+            desired,
             [
                 "blog.example.org,example.org",
                 "shop.example.com",
@@ -311,13 +314,13 @@ mod tests {
         let orderable = |port_error| -> Vec<String> {
             let found = desired
                 .iter()
-                .filter(|one| one.obstacle(&dns, port_error).is_none());
+                .filter(|one| one.blocker(&dns, port_error).is_none());
             found.map(|one| title(&one.names)).collect()
         };
         assert_eq!(orderable(None), ["a.x", "deep.www.a.x", "www.b.x", "*.a.x"]);
         assert_eq!(orderable(Some("port 80")), ["a.x", "deep.www.a.x", "*.a.x"]);
-        let obstacle = desired.last().unwrap().obstacle(&dns, None).unwrap();
-        assert!(obstacle.ends_with("dns-challenge set b.x'"), "{obstacle}");
+        let blocker = desired.last().unwrap().blocker(&dns, None).unwrap();
+        assert!(blocker.ends_with("dns-challenge set b.x'"), "{blocker}");
     }
 
     proptest! {
@@ -328,11 +331,11 @@ mod tests {
             let all: Names = routers.iter().flat_map(|(_, _, names)| names).cloned().collect();
             let mut stacks: BTreeMap<String, StackNames> = BTreeMap::new();
             for (stack, is_routed, names) in routers {
-                let asked = stacks.entry(stack).or_default();
-                asked.routed.extend(names.iter().filter(|_| is_routed).cloned());
-                asked.sets.push(names);
+                let stack_names = stacks.entry(stack).or_default();
+                stack_names.routed.extend(names.iter().filter(|_| is_routed).cloned());
+                stack_names.sets.push(names);
             }
-            let sets: Vec<Names> = group_by_owner(&stacks).into_iter().map(|wish| wish.names).collect();
+            let sets: Vec<Names> = group_by_owner(&stacks).into_iter().map(|certificate| certificate.names).collect();
             prop_assert!(sets.iter().all(|set| !set.is_empty()));
             prop_assert_eq!(sets.iter().map(Names::len).sum::<usize>(), all.len());
             prop_assert_eq!(sets.into_iter().flatten().collect::<Names>(), all);

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_secret_of_the_longest_domain_counts() {
+    fn newest_secret_of_longest_domain_wins() {
         let all = DnsChallenges::for_tests(&[("example.com", 3), ("lan.example.com", 2), ("example.com", 1)]);
         let version = |name| all.find(name).map(|stored| stored.version);
         assert_eq!(version("example.com"), Some(3));

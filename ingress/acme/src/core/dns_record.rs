@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_provider_that_is_set_during_a_failing_removal_ends_the_backoff() {
+    fn new_provider_resets_removal_backoff() {
         let old = DnsChallenges::for_tests(&[("example.com", 4)]);
         let new = DnsChallenges::for_tests(&[("example.com", 6)]);
         let mut stored = StoredRecord::default();

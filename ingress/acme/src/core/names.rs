@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_stands_for_one_label() {
+    fn wildcard_matches_one_label() {
         let names = from_title("example.com,*.example.com,a.b.example.com");
         for name in [
             "example.com",
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_secrets_are_allowed_ones() {
+    fn object_names_are_valid() {
         let long = format!("*.{}.example.com,b.example.com", "a".repeat(60));
         for what in ["*.example.com", "shop", "", &long, "münchen.example"] {
             let name = object_name("gateway-answer", what, b"x");

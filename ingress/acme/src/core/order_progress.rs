@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow() {
+    fn retry_delay_grows() {
         let mut progress = Progress::new("https://ca").placed("https://ca/order/1", 0);
         let mut now = 0;
         let mut pauses = Vec::new();
@@ -132,16 +132,16 @@ mod tests {
     proptest! {
         /// A delay that the server requests is honoured, up to a limit.
         #[test]
-        fn the_server_may_ask_for_more(failures in 0u32..1000, now in 0i64..4_000_000_000, asked in any::<i64>()) {
+        fn retry_after_extends_backoff(failures in 0u32..1000, now in 0i64..4_000_000_000, retry_at in any::<i64>()) {
             let before = Progress { failures, ..Progress::default() };
             let own = before.failed("", now, None).next_at;
-            let next = before.failed("", now, Some(asked)).next_at;
+            let next = before.failed("", now, Some(retry_at)).next_at;
             prop_assert!(next >= own && next <= now + MAX_RETRY_AFTER);
-            prop_assert!(next >= asked.min(now + MAX_RETRY_AFTER));
+            prop_assert!(next >= retry_at.min(now + MAX_RETRY_AFTER));
         }
 
         #[test]
-        fn it_is_stored_as_text(url in "\\PC*", error in "\\PC*", failures: u32, next_at: i64) {
+        fn progress_round_trips_as_json(url in "\\PC*", error in "\\PC*", failures: u32, next_at: i64) {
             let progress = Progress { url, error, failures, next_at, ..Progress::default() };
             let text = serde_json::to_string(&progress).unwrap();
             prop_assert_eq!(serde_json::from_str::<Progress>(&text).unwrap(), progress);

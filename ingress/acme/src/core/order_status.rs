@@ -120,30 +120,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_looks_when_all_gateways_have_the_answers() {
-        let proof = |domain: &str| PendingChallenge {
+    fn validation_waits_for_all_gateways() {
+        let challenge = |domain: &str| PendingChallenge {
             dns_value: None,
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
-        let answer = |domain: &str, version| ChallengeResponse {
+        let response = |domain: &str, version| ChallengeResponse {
             id: String::new(),
             version,
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
-        let a = proof("a");
-        let b = proof("b");
+        let a = challenge("a");
+        let b = challenge("b");
         let open = OrderState::Pending(vec![a.clone(), b.clone()]);
         assert_eq!(
             next_action(&open, &[], Some(9)),
             OrderAction::Publish(vec![&a, &b])
         );
         assert_eq!(
-            next_action(&open, &[answer("a", 5)], Some(9)),
+            next_action(&open, &[response("a", 5)], Some(9)),
             OrderAction::Publish(vec![&b])
         );
-        let both = [answer("a", 5), answer("b", 7)];
+        let both = [response("a", 5), response("b", 7)];
         assert_eq!(next_action(&open, &both, Some(6)), OrderAction::Wait);
         assert_eq!(
             next_action(&open, &both, None),
@@ -156,7 +156,7 @@ mod tests {
         );
         let by_dns = [PendingChallenge {
             dns_value: Some("value".into()),
-            ..proof("c")
+            ..challenge("c")
         }];
         assert_eq!(
             next_action(&OrderState::Pending(by_dns.to_vec()), &[], None),
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(
             next_action(&OrderState::Pending(vec![]), &[], Some(9)),
             OrderAction::Wait,
-            "it has seen all and not said so yet"
+            "the gateway is up to date but has not reported it yet"
         );
         assert_eq!(next_action(&OrderState::Ready, &[], None), OrderAction::Finalize);
         assert_eq!(next_action(&OrderState::Issued, &[], None), OrderAction::Fetch);

@@ -41,7 +41,7 @@ pub enum Step<'a> {
         reason: &'static str,
     },
     /// Store a new order, which is then sent to the ACME server immediately.
-    Begin { names: Names },
+    Create { names: Names },
     /// Replace a failed order with several smaller orders, which divide its names among them.
     Split {
         order: &'a Order,
@@ -191,7 +191,7 @@ impl<'s, 'a> Planner<'s, 'a> {
                 owner,
                 replaces: self.renewed_by(&names),
             },
-            None => Step::Begin { names },
+            None => Step::Create { names },
         });
         steps.collect()
     }

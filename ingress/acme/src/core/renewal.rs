@@ -59,14 +59,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_window_a_third_of_the_life_is_left() {
+    fn renews_at_two_thirds_of_lifetime_by_default() {
         assert_eq!(renew_at(&certificate(""), None), 60 * DAY);
         assert_eq!(renew_at(&certificate(""), Some((5, 4))), 60 * DAY, "no window");
     }
 
     proptest! {
         #[test]
-        fn the_moment_is_in_the_window(id in ".*", start in 0i64..1 << 40, length in 0i64..1 << 40) {
+        fn renewal_time_is_within_window(id in ".*", start in 0i64..1 << 40, length in 0i64..1 << 40) {
             let at = renew_at(&certificate(&id), Some((start, start + length)));
             prop_assert!(at >= start && at <= start + length);
         }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_ordered_unless_somebody_asked_for_it() {
+    fn ordering_is_off_by_default() {
         let state = ClusterState::default();
         let of = |settings: &[(&str, &str)], ports: &[u32]| policy(&state, &gateway(settings, ports));
         assert_eq!(of(&[], &[80, 443]), Policy::Off);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_way_is_said() {
+    fn reports_why_ordering_is_blocked() {
         let mut state = ClusterState::default();
         let reason = |state: &ClusterState, settings: &[(&str, &str)], ports: &[u32]| match policy(
             state,

@@ -128,7 +128,7 @@ fn build_list(
         .iter()
         .filter(|desired| !desired.names.iter().all(has))
     {
-        let reason = |_| desired.obstacle(dns, port_error).unwrap_or(QUEUED_MESSAGE.into());
+        let reason = |_| desired.blocker(dns, port_error).unwrap_or(QUEUED_MESSAGE.into());
         list.certificates.push(CertificateRow {
             names: desired.names.iter().cloned().collect(),
             state: "missing".into(),
@@ -245,7 +245,7 @@ mod tests {
     use crate::core::names::from_title;
     use crate::core::order_progress::Progress;
 
-    fn wish(names: &str) -> DesiredCertificate {
+    fn desired_certificate(names: &str) -> DesiredCertificate {
         DesiredCertificate {
             names: from_title(names),
             owners: BTreeSet::new(),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn users_see_what_is_there_and_what_is_wrong() {
+    fn lists_certificates_and_errors() {
         let stored = |title: &str, read| StoredCertificate {
             id: title.into(),
             name: title.into(),
@@ -270,7 +270,7 @@ mod tests {
             id: String::new(),
         };
         let progress = Progress::new("https://ca").failed("DNS problem: NXDOMAIN", 0, None);
-        let stock = Inventory {
+        let inventory = Inventory {
             certificates: vec![
                 stored("shop", Ok(Arc::new(certificate))),
                 stored("odd", Err(CertificateError::NoCertificate)),
@@ -284,9 +284,9 @@ mod tests {
             }],
             ..Inventory::default()
         };
-        let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(wish);
+        let desired = ["blog.example.com", "new.example.com", "shop.example.com"].map(desired_certificate);
         let rows = |now| {
-            let rows = build_list(&stock, &wanted, &Policy::Off, None, now)
+            let rows = build_list(&inventory, &desired, &Policy::Off, None, now)
                 .certificates
                 .into_iter();
             rows.map(|row| {
@@ -318,7 +318,7 @@ mod tests {
     /// An order still exists for a moment after its certificate is stored. A renewal order is newer than the
     /// certificate.
     #[test]
-    fn an_order_is_shown_until_its_certificate_is_there() {
+    fn order_is_listed_until_certificate_is_issued() {
         let names = from_title("shop.example.com");
         let progress = Progress::new("https://ca").placed("https://ca/order/1", 0);
         let shown_with = |version| {
@@ -344,12 +344,19 @@ mod tests {
                 names: names.clone(),
                 progress: progress.clone(),
             };
-            let stock = Inventory {
+            let inventory = Inventory {
                 certificates: vec![stored],
                 orders: vec![order],
                 ..Inventory::default()
             };
-            let rows = build_list(&stock, &[wish("shop.example.com")], &Policy::Off, None, 0).certificates;
+            let rows = build_list(
+                &inventory,
+                &[desired_certificate("shop.example.com")],
+                &Policy::Off,
+                None,
+                0,
+            )
+            .certificates;
             rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
         };
         assert_eq!(shown_with(6), ["valid"]);

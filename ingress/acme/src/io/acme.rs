@@ -125,8 +125,8 @@ impl Acme {
             only_return_existing: false,
         };
         let builder = Account::builder_with_http(Box::new(http.clone()));
-        let made = builder.create(&account, server.url.clone(), None).await;
-        let (account, credentials) = made.map_err(error_mapper("make an account", server, &http))?;
+        let created = builder.create(&account, server.url.clone(), None).await;
+        let (account, credentials) = created.map_err(error_mapper("create an account", server, &http))?;
         let stored = serde_json::to_string(&credentials).map_err(AcmeError::Account)?;
         Ok((Acme::new(server, account, http), stored))
     }
@@ -201,7 +201,7 @@ impl Acme {
     }
 
     async fn order(&mut self, url: &str) -> Result<&mut Order, AcmeError> {
-        let failed = self.error_mapper("look at an order");
+        let failed = self.error_mapper("poll an order");
         let order = match self.orders.remove(url) {
             Some(mut order) => {
                 order.refresh().await.map_err(&failed)?;
@@ -221,7 +221,7 @@ impl Acme {
         url: &str,
         choice: ChallengeChoice<'_>,
     ) -> Result<OrderState, AcmeError> {
-        let failed = self.error_mapper("look at an authorization");
+        let failed = self.error_mapper("poll an authorization");
         let order = self.order(url).await?;
         match order.state().status {
             OrderStatus::Ready => return Ok(OrderState::Ready),
@@ -357,7 +357,7 @@ impl Acme {
                 )))
             }
             Err(instant_acme::Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(self.error_mapper("ask when to renew a certificate")(error)),
+            Err(error) => Err(self.error_mapper("query when to renew a certificate")(error)),
         }
     }
 }

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_error_of_a_program_names_it() {
+    async fn error_includes_program_name() {
         let program = |path: &str| Provider::Program { path: path.into() };
         assert_eq!(
             error_of(program("/bin/false")).await,

@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// An HTTP error status whose body is not an ACME problem document. It comes from a proxy, or from a server
 /// that does not speak ACME.
 #[derive(Debug, thiserror::Error)]
-#[error("the answer is {0}, without an explanation")]
+#[error("the response is {0}, without an explanation")]
 struct UnexpectedStatus(StatusCode);
 
 /// The HTTPS client. Clones share their state.

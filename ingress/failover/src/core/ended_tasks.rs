@@ -116,20 +116,20 @@ mod tests {
     use super::*;
 
     fn reported(own: &BTreeSet<u64>) -> Withdrawn {
-        let mut teller = Withdrawn::default();
-        teller.set(own);
-        teller
+        let mut sender = Withdrawn::default();
+        sender.set(own);
+        sender
     }
 
     #[test]
-    fn a_list_replaces_the_one_before_and_a_restarted_node_starts_anew() {
-        let mut teller = reported(&BTreeSet::from([1, 2]));
+    fn new_list_or_restart_replaces_previous_list() {
+        let mut sender = reported(&BTreeSet::from([1, 2]));
         let mut receiver = Withdrawn::default();
-        assert!(receiver.receive(7, 100, &teller.parts()[0]));
-        assert!(!receiver.receive(7, 100, &teller.parts()[0]), "nothing new");
+        assert!(receiver.receive(7, 100, &sender.parts()[0]));
+        assert!(!receiver.receive(7, 100, &sender.parts()[0]), "nothing new");
         assert_eq!(receiver.others(), BTreeMap::from([(7, BTreeSet::from([1, 2]))]));
-        teller.set(&BTreeSet::new());
-        assert!(receiver.receive(7, 100, &teller.parts()[0]));
+        sender.set(&BTreeSet::new());
+        assert!(receiver.receive(7, 100, &sender.parts()[0]));
         assert_eq!(receiver.others(), BTreeMap::new());
         assert!(receiver.receive(7, 101, &reported(&BTreeSet::from([3])).parts()[0]));
         assert_eq!(receiver.others(), BTreeMap::from([(7, BTreeSet::from([3]))]));
@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_in_any_order_make_the_list(
+        fn chunks_reassemble_in_any_order(
             own in proptest::collection::btree_set(any::<u64>(), 0..400), order in any::<prop::sample::Index>(),
         ) {
             let mut parts = reported(&own).parts();

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_away_is_told_from_a_host_that_is() {
+    fn distinguishes_agent_failure_from_host_failure() {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100, 200, 300] {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_goes_down_is_not_taken_for_up_for_long() {
+    fn host_failure_is_detected_quickly() {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100] {
@@ -133,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_not_asked_yet_has_time_to_answer() {
+    fn unprobed_host_gets_grace_period() {
         let marked = BTreeMap::from(MARKED);
-        for (answer_at, later) in [(Some(200), vec![]), (None, vec![(2, false)])] {
+        for (reply_at, later) in [(Some(200), vec![]), (None, vec![(2, false)])] {
             let mut hosts = Hosts::default();
             hosts.assume_up(2, ms(0));
             assert!(hosts.mark(2, ms(0)));
-            if let Some(at) = answer_at {
+            if let Some(at) = reply_at {
                 hosts.handle_reply(2, ms(at));
             }
             assert_eq!(hosts.changes(&marked, ms(300)), later);
@@ -147,14 +147,18 @@ mod tests {
     }
 
     #[test]
-    fn each_mark_begins_anew() {
+    fn each_mark_resets_host_state() {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100, 200, 300] {
             hosts.handle_reply(2, ms(at));
         }
         assert!(hosts.mark(2, ms(400)));
-        assert_eq!(hosts.changes(&marked, ms(400)), [], "the mark has told");
+        assert_eq!(
+            hosts.changes(&marked, ms(400)),
+            [],
+            "the mark already reported it"
+        );
         assert_eq!(hosts.changes(&BTreeMap::from([(2, true)]), ms(500)), []);
         assert!(!hosts.mark(2, ms(4000)));
         assert_eq!(hosts.changes(&marked, ms(4000)), []);

@@ -1,5 +1,5 @@
 //! Records which node holds a floating IP, since when, and why. Users see the reason as text, such as "first
-//! holder", "lease of ... ended" or "handed over by ...". `lease/claiming.rs` decides which node gets an
+//! assignment", "lease of ... ended" or "handed over by ...". `lease/claiming.rs` decides which node gets an
 //! address.
 
 use std::fmt::{self, Display, Formatter};
@@ -19,8 +19,8 @@ impl Reason {
     /// The text for users. `name` returns a node's name.
     pub fn text(&self, name: impl Fn(u32) -> String) -> String {
         match *self {
-            Self::Nobody => "nobody has held it yet".to_string(),
-            Self::FirstHolder => "first holder".to_string(),
+            Self::Nobody => "never assigned".to_string(),
+            Self::FirstHolder => "first assignment".to_string(),
             Self::LeaseEnded(node) => format!("lease of {} ended", name(node)),
             Self::HandedOver(node) => format!("handed over by {}", name(node)),
             Self::GaveUp(node) => format!("{} gave up", name(node)),

@@ -89,18 +89,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_source_is_told_while_it_lasts() {
-        let [advertised, away] = [1, 9].map(|last| IpAddr::from([192, 0, 2, last]));
+    fn reports_changed_source_while_it_persists() {
+        let [advertised, translated] = [1, 9].map(|last| IpAddr::from([192, 0, 2, last]));
         let seconds = Duration::from_secs;
         let mut sources = Sources::default();
         sources.record(2, advertised, Some(advertised), seconds(1));
         // A node that this node does not know.
-        sources.record(3, away, None, seconds(1));
+        sources.record(3, translated, None, seconds(1));
         assert!(sources.path_faults(BTreeMap::new(), seconds(1)).is_empty());
-        sources.record(2, away, Some(advertised), seconds(2));
-        let told = sources.path_faults(BTreeMap::from([(4, Silence::Inbound)]), seconds(2));
-        assert_eq!((told[&2].source, told[&2].is_duplicate), (Some(away), false));
-        assert_eq!(told[&4].silence, Some(Silence::Inbound));
+        sources.record(2, translated, Some(advertised), seconds(2));
+        let faults = sources.path_faults(BTreeMap::from([(4, Silence::Inbound)]), seconds(2));
+        assert_eq!(
+            (faults[&2].source, faults[&2].is_duplicate),
+            (Some(translated), false)
+        );
+        assert_eq!(faults[&4].silence, Some(Silence::Inbound));
         sources.record(2, advertised, Some(advertised), seconds(3));
         assert!(sources.path_faults(BTreeMap::new(), seconds(3))[&2].is_duplicate);
         assert!(sources.path_faults(BTreeMap::new(), seconds(8)).is_empty());

@@ -7,7 +7,7 @@ use super::seeds;
 use super::sim::{ADDRESS, Sim, State, ms};
 
 #[test]
-fn never_two_holders_whatever_happens_and_one_when_all_is_well_again() {
+fn at_most_one_holder_under_random_faults() {
     for seed in seeds(12) {
         let mut sim = start(seed);
         let count = sim.machines.len() as u32;

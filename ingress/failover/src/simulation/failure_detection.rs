@@ -31,7 +31,7 @@ fn cut_both_ways(sim: &mut Sim, one: u32, other: u32) {
 }
 
 #[test]
-fn a_link_that_one_observer_misses_marks_nobody() {
+fn single_link_failure_marks_no_node() {
     let mut sim = healthy_swarm(3, 1, 1000);
     cut_both_ways(&mut sim, 1, 2);
     sim.run(ms(3000));
@@ -41,7 +41,7 @@ fn a_link_that_one_observer_misses_marks_nobody() {
 }
 
 #[test]
-fn a_node_that_only_sends_is_gone() {
+fn send_only_node_is_marked() {
     let mut sim = healthy_swarm(3, 1, 1000);
     sim.cut.extend([(1, 3), (2, 3)]);
     sim.run(MAX_DETECTION_TIME);
@@ -50,7 +50,7 @@ fn a_node_that_only_sends_is_gone() {
 }
 
 #[test]
-fn both_ends_know_in_which_direction_packets_do_not_pass() {
+fn both_ends_detect_direction_of_packet_loss() {
     // Most nodes of the larger swarm do not probe each other.
     for count in [3, 18] {
         let mut sim = healthy_swarm(count, 1, 7000);
@@ -68,7 +68,7 @@ fn both_ends_know_in_which_direction_packets_do_not_pass() {
 }
 
 #[test]
-fn the_last_of_two_counts_by_itself() {
+fn survivor_of_two_marks_peer_alone() {
     let mut sim = healthy_swarm(3, 1, 1000);
     sim.set(3, State::Dead);
     sim.run(MAX_DETECTION_TIME);
@@ -90,7 +90,7 @@ fn a_node_that_is_removed_loses_its_mark() {
 }
 
 #[test]
-fn in_a_large_swarm_everybody_marks_the_dead_and_takes_the_marks_back() {
+fn large_swarm_marks_and_unmarks_dead_nodes() {
     let mut sim = healthy_swarm(40, 1, 2500);
     sim.set(17, State::Dead);
     sim.run(MAX_DETECTION_TIME);
@@ -106,7 +106,7 @@ fn in_a_large_swarm_everybody_marks_the_dead_and_takes_the_marks_back() {
 }
 
 #[test]
-fn in_a_large_swarm_a_lot_may_die_at_once() {
+fn large_swarm_detects_mass_failure() {
     let mut sim = healthy_swarm(40, 1, 2500);
     let dead: Vec<u32> = (1..=40).filter(|index| index % 3 == 0).collect();
     for &index in &dead {
@@ -119,7 +119,7 @@ fn in_a_large_swarm_a_lot_may_die_at_once() {
 }
 
 #[test]
-fn ended_tasks_are_told_to_all_and_told_again_to_who_missed_it() {
+fn ended_tasks_are_broadcast_and_resent() {
     let mut sim = healthy_swarm(20, 1, 2500);
     // Use a fixed delay, because reordered datagrams are dropped and only resent later.
     sim.delay = (1000, 1000);
@@ -147,7 +147,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn nobody_is_marked_while_all_are_well(count in 2u32..7, delay in 0u64..100, late in 0u64..80) {
+    fn healthy_nodes_are_not_marked(count in 2u32..7, delay in 0u64..100, late in 0u64..80) {
         let mut sim = healthy_swarm(count, delay, 0);
         // Occasional scheduling delays must not cause a node to be marked as dead.
         sim.late = (0, late * 1000);
@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn a_dead_node_is_marked_by_all_in_time_and_comes_back(
+    fn dead_node_is_marked_in_time_and_recovers(
         count in 2u32..7, delay in 0u64..50, dead in 1u32..7, lead in 1000u64..1400, restart: bool,
     ) {
         prop_assume!(dead <= count);
@@ -178,7 +178,7 @@ proptest! {
     }
 
     #[test]
-    fn a_stop_of_300_ms_is_not_noticed_and_blames_nobody(
+    fn pause_of_300_ms_marks_no_node(
         count in 2u32..7, delay in 0u64..20, lead in 1000u64..1400, stops in 1usize..4,
     ) {
         let mut sim = healthy_swarm(count, delay, lead);
@@ -192,7 +192,7 @@ proptest! {
     }
 
     #[test]
-    fn a_quick_restart_is_not_even_noticed(count in 2u32..6, delay in 0u64..100, lead in 1000u64..1400) {
+    fn quick_restart_is_not_marked(count in 2u32..6, delay in 0u64..100, lead in 1000u64..1400) {
         let mut sim = healthy_swarm(count, delay, lead);
         sim.set(1, State::Dead);
         sim.set(1, State::Up);
@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn whoever_is_cut_off_marks_nobody(count in 3u32..7, delay in 0u64..50, lead in 1000u64..1400) {
+    fn isolated_node_marks_no_peer(count in 3u32..7, delay in 0u64..50, lead in 1000u64..1400) {
         let mut sim = healthy_swarm(count, delay, lead);
         sim.split(&BTreeSet::from([1]));
         for _ in 0..30 {
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn a_node_that_was_stopped_blames_nobody(
+    fn resumed_node_marks_no_peer(
         count in 2u32..7, delay in 0u64..50, lead in 1000u64..1400, pause in 100u64..5000,
     ) {
         let mut sim = healthy_swarm(count, delay, lead);

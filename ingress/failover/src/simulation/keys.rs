@@ -44,30 +44,30 @@ fn rotate_keys(sim: &mut Sim, nodes: &[u32]) {
 }
 
 #[test]
-fn a_new_key_marks_no_living_node_and_ends_no_lease() {
+fn key_rotation_keeps_nodes_and_leases_alive() {
     for seed in seeds(12) {
         let mut sim = settled(seed);
         // Simulate an intercontinental link, and scheduling delays.
         sim.delay = (100, [1500, 60_000][seed as usize % 2]);
         sim.late = (0, [1500, 20_000][seed as usize / 2 % 2]);
         sim.run(ms(2000));
-        let begin = sim.now;
+        let start = sim.now;
         let changes = sim.history.len();
         rotate_keys(&mut sim, &[1, 2, 3, 4, 5]);
         sim.run(ms(2000));
         assert!(sim.marked_ever.is_empty(), "seed {seed}: {:?}", sim.marked_ever);
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         assert_eq!(sim.history.len(), changes, "seed {seed}: the holder stays");
     }
 }
 
 #[test]
-fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key() {
+fn node_dying_during_rotation_is_marked_and_rejoins_with_old_key() {
     for seed in seeds(6) {
         let mut sim = settled(seed);
         sim.set(1, State::Dead);
         sim.until_held_by(&[2], LEASE + ms(100));
-        let begin = sim.now;
+        let start = sim.now;
         rotate_keys(&mut sim, &[2, 3, 4, 5]);
         assert_eq!(Vec::from_iter(sim.marked_ever.clone()), [1], "seed {seed}");
         // The node restarts with the old key, so it and its peers reject each other's packets.
@@ -85,12 +85,12 @@ fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key(
         for index in 1..=5 {
             assert!(sim.machines[&index].marks.is_empty(), "seed {seed}: node {index}");
         }
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
     }
 }
 
 #[test]
-fn who_knows_only_the_old_key_is_heard_until_the_last_step() {
+fn old_key_is_accepted_until_last_step() {
     let mut sim = settled(1);
     for (step, keys) in STEPS.iter().enumerate() {
         for index in 1..=4 {

@@ -31,7 +31,7 @@ fn reason(sim: &mut Sim, node: u32) -> Reason {
 }
 
 #[test]
-fn the_best_owner_becomes_the_first_holder_and_everybody_knows() {
+fn best_owner_becomes_first_holder_on_all_nodes() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 5, &[3, 1, 2], &[1, 2, 3]);
         for index in 1..=5 {
@@ -46,7 +46,7 @@ fn the_best_owner_becomes_the_first_holder_and_everybody_knows() {
 }
 
 #[test]
-fn the_best_living_owner_takes_over_within_a_lease_and_a_little() {
+fn best_live_owner_takes_over_after_lease_expiry() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 5, &[3, 1, 2], &[1, 2, 3]);
         sim.set(3, State::Dead);
@@ -63,9 +63,9 @@ fn the_best_living_owner_takes_over_within_a_lease_and_a_little() {
         }
         // Once the first owner is stable again, it gets the address back without a gap.
         sim.set(3, State::Up);
-        let begin = sim.now;
+        let start = sim.now;
         sim.until_held_by(&[3], ms(7000));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         sim.run(ms(200));
         assert_eq!(reason(&mut sim, 4), Reason::HandedOver(1));
     }
@@ -87,7 +87,7 @@ fn holder_and_another_node_die_at_once() {
 }
 
 #[test]
-fn a_killed_or_stopped_agent_falls_silent_before_the_next_holder_begins() {
+fn dead_holder_goes_silent_before_successor_starts() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 3, &[1, 2, 3], &[1, 2, 3]);
         let state = if seed % 2 == 0 {
@@ -104,7 +104,7 @@ fn a_killed_or_stopped_agent_falls_silent_before_the_next_holder_begins() {
 }
 
 #[test]
-fn a_holder_that_is_cut_off_gives_up_at_its_leases_end() {
+fn isolated_holder_steps_down_at_lease_expiry() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 3, &[1, 2, 3], &[1, 2, 3]);
         sim.split(&BTreeSet::from([1]));
@@ -121,11 +121,11 @@ fn a_holder_that_is_cut_off_gives_up_at_its_leases_end() {
 }
 
 #[test]
-fn a_move_hands_over_without_a_moment_in_which_nobody_holds() {
+fn move_hands_over_without_gap() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 5, &[1, 2, 3], &[1, 2, 3]);
         sim.loss_percent = seed % 4 * 10;
-        let begin = sim.now;
+        let start = sim.now;
         sim.commit(&[2, 1, 3], &[1, 2, 3]);
         // Nodes receive the change in random order, some much later.
         let mut order = [1, 2, 3, 4, 5];
@@ -138,37 +138,37 @@ fn a_move_hands_over_without_a_moment_in_which_nobody_holds() {
         sim.until_held_by(&[2], ms(6000));
         sim.loss_percent = 0;
         sim.run(ms(1500));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         assert_eq!(reason(&mut sim, 5), Reason::HandedOver(1));
     }
 }
 
 #[test]
-fn an_owner_that_cannot_hold_is_passed_over_without_a_gap() {
+fn ineligible_owner_is_skipped_without_gap() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 3, &[1, 2, 3], &[1, 2, 3]);
         sim.set_can_hold(2, false);
-        let begin = sim.now;
+        let start = sim.now;
         sim.commit(&[2, 1, 3], &[1, 2, 3]);
         sim.inform_all();
         sim.run(ms(12_000));
         assert_eq!(sim.holders(), [1], "seed {seed}");
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         sim.set_can_hold(1, false);
         sim.until_held_by(&[3], ms(500));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
     }
 }
 
 #[test]
-fn an_owner_that_is_removed_hands_over_and_the_last_one_gives_up() {
+fn removed_owner_hands_over_and_last_owner_releases() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 4, &[1, 2, 3], &[1, 2, 3]);
-        let begin = sim.now;
+        let start = sim.now;
         sim.commit(&[4, 3], &[1, 2, 3]);
         sim.inform_all();
         sim.until_held_by(&[4], ms(500));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         sim.set(3, State::Dead);
         sim.run(ms(2000));
         sim.commit(&[3], &[1, 2, 3]);
@@ -184,10 +184,10 @@ fn a_planned_stop_hands_over_first() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 3, &[1, 2, 3], &[1, 2, 3]);
         sim.loss_percent = seed % 3 * 10;
-        let begin = sim.now;
+        let start = sim.now;
         sim.stop_planned(1);
         sim.until_held_by(&[2], ms(1000));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         sim.set(1, State::Dead);
         sim.run(ms(1000));
         assert_eq!(sim.holders(), [2], "seed {seed}");
@@ -199,7 +199,7 @@ fn a_planned_stop_hands_over_first() {
 fn new_observers_take_over_from_the_old_ones_without_a_gap() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 6, &[1, 2, 3], &[1, 2, 3]);
-        let begin = sim.now;
+        let start = sim.now;
         sim.commit(&[1, 2, 3], &[2, 4, 5]);
         let mut order = [1, 2, 3, 4, 5, 6];
         sim.rng.shuffle(&mut order);
@@ -210,7 +210,7 @@ fn new_observers_take_over_from_the_old_ones_without_a_gap() {
         }
         sim.run(ms(1000));
         assert_eq!(sim.holders(), [1], "seed {seed}");
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         // The old observers no longer count.
         sim.set(3, State::Dead);
         sim.set(1, State::Dead);
@@ -219,10 +219,10 @@ fn new_observers_take_over_from_the_old_ones_without_a_gap() {
 }
 
 #[test]
-fn observers_that_restart_one_after_another_end_no_hold() {
+fn rolling_observer_restart_keeps_lease() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 4, &[4, 1], &[1, 2, 3]);
-        let begin = sim.now;
+        let start = sim.now;
         for index in [1, 2, 3] {
             sim.set(index, State::Killed);
             let down = sim.rng.below(300);
@@ -231,22 +231,22 @@ fn observers_that_restart_one_after_another_end_no_hold() {
             sim.run(ms(600));
         }
         assert_eq!(sim.holders(), [4], "seed {seed}");
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
     }
 }
 
 #[test]
-fn of_two_the_survivor_holds_alone_if_it_is_connected() {
+fn survivor_of_two_holds_if_connected() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 2, &[1, 2], &[1, 2]);
-        let begin = sim.now;
+        let start = sim.now;
         // The holder keeps the address when the other node dies.
         sim.set(2, State::Dead);
         sim.run(ms(2000));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         sim.set(2, State::Up);
         sim.run(ms(2000));
-        assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
+        assert_eq!(sim.longest_gap(start), Duration::ZERO, "seed {seed}");
         assert_eq!(sim.holders(), [1]);
         sim.connected(2, seed % 2 == 0);
         sim.set(1, State::Dead);
@@ -260,7 +260,7 @@ fn of_two_the_survivor_holds_alone_if_it_is_connected() {
 }
 
 #[test]
-fn of_two_that_were_cut_apart_one_holds_within_a_lease_after_the_heal() {
+fn two_nodes_converge_within_a_lease_after_partition() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 2, &[2, 1], &[1, 2]);
         sim.allow_two_holders = true;

@@ -426,13 +426,13 @@ impl Sim {
             self.history.push((self.now, holders.clone()));
         }
         let hands_over = |one: u32, other: u32| self.machines[&one].handed_to.contains(&other);
-        let fine = match holders[..] {
+        let is_valid = match holders[..] {
             [] | [_] => true,
             [one, other] => self.allow_two_holders || hands_over(one, other) || hands_over(other, one),
             _ => false,
         };
         assert!(
-            fine,
+            is_valid,
             "seed {}: {holders:?} hold at once\n{}",
             self.seed,
             self.log.join("\n")
@@ -452,26 +452,26 @@ impl Sim {
 
     /// Runs until exactly these nodes hold the address. Returns the elapsed time.
     pub fn until_held_by(&mut self, holder: &[u32], timeout: Duration) -> Duration {
-        let begin = self.now;
+        let start = self.now;
         while self.holders() != holder {
             assert!(
-                self.now < begin + timeout,
+                self.now < start + timeout,
                 "seed {}: not held by {holder:?} within {timeout:?}\n{}",
                 self.seed,
                 self.log.join("\n")
             );
             self.run(ms(1));
         }
-        self.now - begin
+        self.now - start
     }
 
     /// The longest period without a holder after the time `since`.
     pub fn longest_gap(&self, since: Duration) -> Duration {
         let mut longest = Duration::ZERO;
-        for (at, (begin, holders)) in self.history.iter().enumerate() {
+        for (at, (start, holders)) in self.history.iter().enumerate() {
             let end = self.history.get(at + 1).map_or(self.now, |(end, _)| *end);
             if holders.is_empty() && end > since {
-                longest = longest.max(end - *begin.max(&since));
+                longest = longest.max(end - *start.max(&since));
             }
         }
         longest

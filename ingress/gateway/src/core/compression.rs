@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_whether_it_takes_gzip() {
+    fn detects_gzip_in_accept_encoding() {
         for (list, expected) in [
             ("gzip, deflate, br, zstd", true),
             ("br;q=1.0, GZIP; q=0.5", true),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_downloads_and_events_stay_as_they_are() {
+    fn ranges_downloads_and_events_are_not_compressed() {
         let page = ("content-type", "Text/HTML; charset=utf-8");
         let is_worth =
             |status, lines: &[_]| should_compress(StatusCode::from_u16(status).unwrap(), &headers(lines));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_can_tell_the_two_forms_apart() {
+    fn compressed_response_is_distinguishable_by_caches() {
         let mut response = headers(&[("etag", "\"1\""), ("vary", "Cookie"), ("content-length", "2000")]);
         assert_eq!(edits(&response, false).len(), 1);
         apply(&edits(&response, true), &mut response);

@@ -32,7 +32,7 @@ impl DenyList {
     }
 }
 
-/// A set of networks. A search takes one look-up for each prefix length.
+/// A set of networks. A search takes one lookup for each prefix length.
 #[derive(Debug, Default)]
 struct NetworkSet {
     networks: HashSet<IpNet>,

@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
 
-    fn holder(client: u8, bytes: u64, waited: u64) -> Consumer {
+    fn consumer(client: u8, bytes: u64, waited: u64) -> Consumer {
         Consumer {
             client: Source::from(std::net::IpAddr::from([192, 0, 2, client])),
             bytes,
@@ -57,25 +57,25 @@ mod tests {
     }
 
     #[test]
-    fn a_modest_client_keeps_what_it_has_however_long_it_waits() {
-        let mut holders = vec![holder(0, 10, 3600)];
-        holders.extend((0..10).map(|waited| holder(1, 10, waited)));
-        assert_eq!(evict(&holders, 90), [10, 9]);
+    fn light_client_is_not_evicted_however_long_idle() {
+        let mut consumers = vec![consumer(0, 10, 3600)];
+        consumers.extend((0..10).map(|waited| consumer(1, 10, waited)));
+        assert_eq!(evict(&consumers, 90), [10, 9]);
     }
 
     #[test]
-    fn many_idle_addresses_give_way_to_a_busy_client() {
-        let mut holders = vec![holder(0, 1, 0); 20];
-        holders.extend((1..=100).map(|client| holder(client, 1, 30)));
-        assert_eq!(evict(&holders, 100), Vec::from_iter(20..40));
+    fn evicts_idle_clients_before_busy_client() {
+        let mut consumers = vec![consumer(0, 1, 0); 20];
+        consumers.extend((1..=100).map(|client| consumer(client, 1, 30)));
+        assert_eq!(evict(&consumers, 100), Vec::from_iter(20..40));
     }
 
     proptest! {
         #[test]
-        fn what_stays_fits(all in prop::collection::vec((0..8_u8, 1..100_u64, 0..9_u64), 0..50), limit in 0..2000_u64) {
-            let holders: Vec<_> = all.iter().map(|(client, bytes, waited)| holder(*client, *bytes, *waited)).collect();
-            let total: u64 = holders.iter().map(|holder| holder.bytes).sum();
-            let freed: u64 = evict(&holders, limit).iter().map(|at| holders[*at].bytes).sum();
+        fn usage_after_eviction_is_within_limit(all in prop::collection::vec((0..8_u8, 1..100_u64, 0..9_u64), 0..50), limit in 0..2000_u64) {
+            let consumers: Vec<_> = all.iter().map(|(client, bytes, waited)| consumer(*client, *bytes, *waited)).collect();
+            let total: u64 = consumers.iter().map(|consumer| consumer.bytes).sum();
+            let freed: u64 = evict(&consumers, limit).iter().map(|at| consumers[*at].bytes).sum();
             prop_assert!(total - freed <= limit);
             prop_assert_eq!(freed == 0, total <= limit);
         }

@@ -1,4 +1,4 @@
-//! Sets the headers that tell a task about the client: `X-Forwarded-For`, `X-Forwarded-Proto`,
+//! Sets the headers that describe the client to a task: `X-Forwarded-For`, `X-Forwarded-Proto`,
 //! `X-Forwarded-Host`, `X-Real-Ip` and so on. These headers are removed from a request unless it comes from a
 //! trusted proxy (setting `skep.gateway.trusted-ips`). This file also removes the hop-by-hop headers that
 //! `Connection` names (RFC 9110, 7.6.1), and joins HTTP/2 cookies into one header.

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_mean_what_they_mean_in_go() {
+    fn patterns_follow_go_semantics() {
         let cases = [
             (r"^/(css|js)", "/css/a", true),
             // From Traefik's `pkg/muxer/http/matcher_test.go`: braces of v2 stand for themselves in v3.

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_pen_is_understood() {
+    fn suggests_nearest_label_for_typo() {
         let cases = [
             (
                 "traefik.http.routers.web.entrypoint",

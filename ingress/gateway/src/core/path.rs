@@ -241,7 +241,7 @@ mod tests {
 
     /// Traefik forwards these paths.
     #[test]
-    fn a_hidden_way_up_is_refused() {
+    fn encoded_traversal_is_rejected() {
         for path in [
             "/100%",
             "/%%32%65%%32%65/b",
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_see_what_is_behind_codes() {
+    fn rules_match_decoded_path() {
         let exact = |path| RequestPath::new(path).unwrap().exact.into_owned();
         assert_eq!(exact("/foo%20bar"), "/foo bar");
         assert_eq!(exact("/a%2Fb%7Bc%7D"), "/a%2Fb{c}");
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_careless_server_is_understood() {
+    fn loose_path_covers_lenient_servers() {
         for path in [
             "/admin/x",
             "/ADMIN/x",
@@ -290,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cleaning_is_done_once(path in "/([a-c./%25eEfF;\\\\]|%2[eEfF5]|%5c){0,12}") {
+        fn cleaning_is_idempotent(path in "/([a-c./%25eEfF;\\\\]|%2[eEfF5]|%5c){0,12}") {
             if let Some(once) = cleaned(&path) {
                 prop_assert_eq!(cleaned(&once), Some(once.clone()));
                 let has_way_up = once.split('/').any(|segment| segment == "..");

@@ -103,7 +103,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_header_may_arrive_in_any_pieces() {
+    fn header_may_be_split_anywhere() {
         for (header, client) in HEADERS {
             let len = header.len();
             let bytes = [header, b"\x16\x03\xff\r\n"].concat();

@@ -171,7 +171,7 @@ impl Table {
             .filter(|listed| !listed.ports.unknown.is_empty());
         let problems = routers.map(|listed| {
             let names = listed.ports.unknown.join(", ");
-            let text = format!("the gateway does not know the entry point `{names}`; tell it with the setting skep.gateway.entrypoints");
+            let text = format!("the gateway does not know the entry point `{names}`; define it with the setting skep.gateway.entrypoints");
             let label = format!("traefik.http.routers.{}.entrypoints", listed.spec.name);
             Problem { service: listed.service.clone(), ..Problem::new(Severity::Warning, label, text) }
         });

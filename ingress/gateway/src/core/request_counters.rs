@@ -134,7 +134,7 @@ mod tests {
 
     /// A router's last request may outlive the router.
     #[test]
-    fn a_router_that_goes_is_counted_to_its_end() {
+    fn removed_router_is_counted_until_requests_end() {
         let meters = Meters::default();
         let last = meters.get_or_create("web", "shop");
         assert!(meters.take().is_empty());

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_points_have_the_usual_names_and_others() {
+    fn entry_points_have_default_and_custom_names() {
         let (settings, problems) = read(&[("skep.gateway.entrypoints", "internal=none, Public=https")]);
         assert!(problems.is_empty());
         let ports = |names: &[&str]| {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_for_certificates_are_known() {
+    fn accepts_certificate_settings() {
         let (_, problems) = read(&[
             ("skep.gateway.acme", "https://ca.example.com/directory"),
             ("skep.gateway.acme-ca", "roots"),

@@ -1,6 +1,6 @@
 //! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services'
 //! labels. `table/merge.rs` resolves names that several services define. `table/router_linker.rs` decides
-//! whether a router can serve requests. `table/index.rs` keeps look-ups fast. `table/invalid_routers.rs`
+//! whether a router can serve requests. `table/index.rs` keeps lookups fast. `table/invalid_routers.rs`
 //! closes the paths of routers that cannot be parsed.
 
 mod catalog;
@@ -33,7 +33,7 @@ pub use router::{Router, Target};
 use router_linker::Linker;
 pub use router_linker::State;
 
-/// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the
+/// The routing table. It is rebuilt whenever the feed changes. Lookups by host do not slow down with the
 /// number of routers.
 #[derive(Debug, Default)]
 pub struct Table {
@@ -139,7 +139,7 @@ impl Table {
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // The second look-up, for HTTPS, is needed only if some router has access control and accepts
+                // The second lookup, for HTTPS, is needed only if some router has access control and accepts
                 // only HTTPS. That is rare.
                 if redirects && self.index.has_https_only_guard && https().is_some_and(is_stricter) {
                     return self.to_https(request);

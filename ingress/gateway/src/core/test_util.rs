@@ -147,14 +147,14 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
 }
 
 pub fn forward(run: &mut ChainRun, request: &TestRequest) -> RequestChanges {
-    match run.next(&request.request(), moment(0)) {
+    match run.next(&request.request(), uptime(0)) {
         Step::Forward(changes) => changes,
         other => panic!("{other:?}"),
     }
 }
 
 pub fn reply(run: &mut ChainRun, request: &TestRequest) -> Reply {
-    match run.next(&request.request(), moment(0)) {
+    match run.next(&request.request(), uptime(0)) {
         Step::Reply(reply) => reply,
         other => panic!("{other:?}"),
     }
@@ -173,6 +173,6 @@ pub fn headers(before: &HeaderMap, edits: &[HeaderEdit]) -> Vec<String> {
 }
 
 /// Returns the test time `millis` milliseconds after the start.
-pub fn moment(millis: u64) -> Uptime {
+pub fn uptime(millis: u64) -> Uptime {
     Duration::from_millis(millis)
 }

@@ -28,17 +28,17 @@ fn search_fuzz_frames() {
     target().search();
 }
 
-/// What the HTTP/2 parser gets if the input arrives in pieces of this size.
+/// What the HTTP/2 parser gets if the input arrives in chunks of this size.
 fn encode(input: &[u8], size: usize) -> Vec<u8> {
     let mut frames = FrameRewriter::default();
     let mut out = Vec::new();
-    for piece in [PREFACE].into_iter().chain(input.chunks(size)) {
-        frames.encode(piece, &mut out);
+    for chunk in [PREFACE].into_iter().chain(input.chunks(size)) {
+        frames.encode(chunk, &mut out);
     }
     out.split_off(PREFACE.len())
 }
 
-fn whole_frames(mut bytes: &[u8]) -> Vec<&[u8]> {
+fn complete_frames(mut bytes: &[u8]) -> Vec<&[u8]> {
     let next = || {
         let [a, b, c] = *bytes.first_chunk::<3>()?;
         bytes.split_off(..HEAD + u32::from_be_bytes([0, a, b, c]) as usize)
@@ -53,8 +53,8 @@ fn run(input: &[u8]) {
         out,
         "the result depends on how the bytes arrive"
     );
-    let sent = whole_frames(input);
-    let parsed = whole_frames(&out);
+    let sent = complete_frames(input);
+    let parsed = complete_frames(&out);
     assert_eq!(sent.len(), parsed.len(), "frames appear or vanish");
     for (sent, parsed) in sent
         .into_iter()

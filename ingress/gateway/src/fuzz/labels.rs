@@ -105,13 +105,13 @@ fn run(input: &[u8]) {
     }
     // A gateway that has run for long must serve the same routes as one that has just started.
     assert_eq!(Table::new(&feed, Some(&table)).report(), report);
-    let trials = [
+    let test_requests = [
         get("http://example.com/"),
         get("https://shop.example.com/app/a%2Fb/%C3%A9?x=1").header("cookie", "lb=1"),
         get("http://shop.example.com:8080/api/old/v1").header("origin", "https://example.com"),
     ];
-    for trial in trials {
-        let changes = pass(&table, &trial.request());
+    for test_request in test_requests {
+        let changes = pass(&table, &test_request.request());
         let path = changes.and_then(|(_, changes)| changes.path_and_query);
         assert!(path.is_none_or(|path| path.as_str().starts_with('/')));
     }

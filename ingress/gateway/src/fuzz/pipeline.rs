@@ -50,7 +50,7 @@ pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, RequestChan
             }
         }
     }
-    panic!("the middlewares ask without end");
+    panic!("the middlewares send subrequests endlessly");
 }
 
 fn response(headers: &HeaderMap) -> Subresponse {

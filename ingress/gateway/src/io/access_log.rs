@@ -46,7 +46,7 @@ pub struct Entry<'a> {
     pub dropped: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_costs_lines_but_no_time() {
+    fn slow_reader_drops_lines_without_blocking() {
         let (reader, writer) = pipe().unwrap();
         let log = AccessLog::new(writer);
         // This is more than the pipe and the queue hold, so a blocking writer would hang here.

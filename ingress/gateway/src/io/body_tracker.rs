@@ -162,27 +162,27 @@ mod tests {
     use crate::io::memory_budget::MemoryBudget;
 
     #[tokio::test(start_paused = true)]
-    async fn memory_is_planned_only_while_a_part_is_stuck() {
-        let room = MemoryBudget::new(10 * MAX_BACKLOG);
-        let transit = BodyTracker::new(room.open_account(std::net::IpAddr::from([192, 0, 2, 1]).into()));
+    async fn reserves_memory_only_while_chunk_is_unsent() {
+        let budget = MemoryBudget::new(10 * MAX_BACKLOG);
+        let tracker = BodyTracker::new(budget.open_account(std::net::IpAddr::from([192, 0, 2, 1]).into()));
         let settled = async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            room.used()
+            budget.used()
         };
         let work = async {
-            transit.begin_request(Some(0));
-            transit.expect_body(Some(1000));
+            tracker.begin_request(Some(0));
+            tracker.expect_body(Some(1000));
             assert_eq!(settled().await, 0);
-            let part = transit.track(Bytes::from_static(b"part")).slice(1..);
+            let part = tracker.track(Bytes::from_static(b"part")).slice(1..);
             assert_eq!(settled().await, 2000);
-            transit.expect_body(None);
+            tracker.expect_body(None);
             assert_eq!(settled().await, MAX_BACKLOG);
             drop(part);
             assert_eq!(settled().await, 0);
-            transit.account.evict();
+            tracker.account.evict();
             std::future::pending::<()>().await;
         };
-        transit.run(pin!(work)).await;
-        assert!(transit.account.is_evicted());
+        tracker.run(pin!(work)).await;
+        assert!(tracker.account.is_evicted());
     }
 }

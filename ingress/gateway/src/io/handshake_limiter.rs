@@ -69,12 +69,12 @@ mod tests {
     /// Begins 1,000 handshakes of one client, whose costly step comes after a round trip.
     fn flood(computed: &Arc<AtomicUsize>) -> JoinSet<usize> {
         let greedy = Arc::new(HandshakeLimiter(Semaphore::new(2)));
-        let begin = |_| {
+        let start_handshake = |_| {
             let greedy = greedy.clone();
             let computed = computed.clone();
             async move { greedy.run(handshake(&computed)).await }
         };
-        (0..1000).map(begin).collect()
+        (0..1000).map(start_handshake).collect()
     }
 
     /// Returns how many handshakes were computed before this one.
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newcomer_does_not_wait_for_the_handshakes_of_a_greedy_client() {
+    async fn handshake_flood_does_not_delay_other_clients() {
         let computed = Arc::new(AtomicUsize::new(0));
         let _flood = flood(&computed);
         sleep(ROUND_TRIP / 2).await;
@@ -98,9 +98,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn handshakes_of_one_client_wait_for_the_network_side_by_side() {
-        let began = Instant::now();
+    async fn handshakes_of_one_client_run_concurrently() {
+        let start = Instant::now();
         assert_eq!(flood(&Arc::default()).join_all().await.len(), 1000);
-        assert!(began.elapsed() < 2 * ROUND_TRIP);
+        assert!(start.elapsed() < 2 * ROUND_TRIP);
     }
 }

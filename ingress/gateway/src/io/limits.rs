@@ -39,7 +39,7 @@ pub const CONNECTION_MEMORY: u64 = 64 * 1024;
 pub const REQUEST_MEMORY: u64 = 256 * 1024;
 /// The smallest memory budget with which a web page can still load.
 const MIN_MEMORY_BUDGET: u64 = 16 << 20;
-/// The number of file descriptors set aside for other uses, such as files and idle connections to tasks.
+/// The number of file descriptors reserved for other uses, such as files and idle connections to tasks.
 const RESERVED_FDS: u64 = 512;
 /// The max number of HTTP/2 connections whose bursts of requests are parsed at the same time.
 const MAX_CONCURRENT_BURSTS: usize = 4;
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_does_not_take_the_place_of_others() {
+    fn limits_connections_per_client() {
         let limits = limits(2);
         let greedy = IpAddr::from([192, 0, 2, 1]);
         let first = limits.admit(greedy, false);
@@ -301,27 +301,27 @@ mod tests {
     }
 
     #[test]
-    fn refused_connections_leave_nothing_behind() {
+    fn refused_connections_leak_no_state() {
         let limits = limits(1);
-        let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false);
+        let connection = limits.admit(IpAddr::from([192, 0, 2, 1]), false);
         assert!(limits.admit(IpAddr::from([192, 0, 2, 1]), false).is_none());
         assert_eq!(limits.open_connections(), 1);
-        drop(ticket);
+        drop(connection);
         assert_eq!((limits.open_connections(), limits.budget.used()), (0, 0));
         assert!(limits.clients.iter().all(|shard| shard.lock().is_empty()));
     }
 
     #[test]
-    fn requests_end_with_their_turn() {
+    fn dropping_permit_frees_request_slot() {
         let limits = limits(MAX_CONCURRENT_STREAMS);
-        let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false).unwrap();
-        let turns: Vec<_> = (0..MAX_CONCURRENT_STREAMS)
-            .map(|_| ticket.admit_request().unwrap())
+        let connection = limits.admit(IpAddr::from([192, 0, 2, 1]), false).unwrap();
+        let permits: Vec<_> = (0..MAX_CONCURRENT_STREAMS)
+            .map(|_| connection.admit_request().unwrap())
             .collect();
-        assert!(ticket.admit_request().is_none());
+        assert!(connection.admit_request().is_none());
         let proxy = limits.admit(IpAddr::from([192, 0, 2, 1]), true).unwrap();
         assert!(proxy.admit_request().is_some(), "a trusted proxy may have more");
-        drop(turns);
-        assert!(ticket.admit_request().is_some());
+        drop(permits);
+        assert!(connection.admit_request().is_some());
     }
 }

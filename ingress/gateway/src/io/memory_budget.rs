@@ -245,28 +245,28 @@ mod tests {
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    async fn later(place: Arc<MemoryAccount>) -> (Arc<MemoryAccount>, Reservation) {
+    async fn later(account: Arc<MemoryAccount>) -> (Arc<MemoryAccount>, Reservation) {
         tokio::time::advance(Duration::from_secs(1)).await;
-        place.touch();
-        let load = place.reserve(30);
-        (place, load)
+        account.touch();
+        let reservation = account.reserve(30);
+        (account, reservation)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_waited_longest_gives_way_and_nothing_is_left_behind() {
-        let room = MemoryBudget::new(100);
-        let connection = later(room.open_account(CLIENT.into())).await;
+    async fn evicts_longest_idle_account_without_leaks() {
+        let budget = MemoryBudget::new(100);
+        let connection = later(budget.open_account(CLIENT.into())).await;
         let busy = later(connection.0.open_request_account()).await;
         let stuck = later(connection.0.open_request_account()).await;
         tokio::time::advance(Duration::from_secs(1)).await;
         busy.0.touch();
-        let newcomer = later(room.open_account(CLIENT.into())).await;
+        let newcomer = later(budget.open_account(CLIENT.into())).await;
         stuck.0.evicted().await;
         assert!(!connection.0.is_evicted() && !busy.0.is_evicted() && !newcomer.0.is_evicted());
         drop(stuck.0.reserve(1000));
-        assert_eq!(room.used(), 90);
+        assert_eq!(budget.used(), 90);
         drop((connection, busy, stuck, newcomer));
-        assert_eq!(room.used(), 0);
-        assert!(room.accounts.iter().all(|shard| shard.lock().is_empty()));
+        assert_eq!(budget.used(), 0);
+        assert!(budget.accounts.iter().all(|shard| shard.lock().is_empty()));
     }
 }

@@ -123,7 +123,7 @@ mod tests {
     const CHECK: Duration = Duration::from_millis(100);
 
     /// Returns how many wrong passwords are checked while a new client waits, and how many are never checked.
-    async fn guessed(addresses: u8, guesses: u32) -> (u32, usize) {
+    async fn brute_force(addresses: u8, guesses: u32) -> (u32, usize) {
         let passwords = Arc::new(PasswordQueue::new(1));
         let checked = Arc::new(AtomicU32::new(0));
         let mut all = JoinSet::new();
@@ -148,9 +148,9 @@ mod tests {
             .await
             .unwrap();
         drop(passwords.acquire_core(first).await);
-        let meanwhile = checked.load(Ordering::Relaxed) - before;
+        let checks_during_wait = checked.load(Ordering::Relaxed) - before;
         (
-            meanwhile,
+            checks_during_wait,
             all.join_all()
                 .await
                 .iter()
@@ -160,11 +160,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newcomer_waits_for_one_check_however_many_are_guessing() {
-        assert_eq!(guessed(1, 50).await, (1, 0));
-        assert_eq!(guessed(30, 3).await, (1, 0));
-        let (meanwhile, unchecked) = guessed(1, 500).await;
-        assert!(meanwhile == 1 && unchecked > 390, "{meanwhile} {unchecked}");
+    async fn new_client_waits_for_one_check_during_brute_force() {
+        assert_eq!(brute_force(1, 50).await, (1, 0));
+        assert_eq!(brute_force(30, 3).await, (1, 0));
+        let (checks_during_wait, unchecked) = brute_force(1, 500).await;
+        assert!(
+            checks_during_wait == 1 && unchecked > 390,
+            "{checks_during_wait} {unchecked}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -111,7 +111,7 @@ mod tests {
 
     // What `receive` does is tested with real workers in `tests/`.
     #[test]
-    fn more_sockets_than_the_kernel_takes_are_an_error() {
+    fn too_many_sockets_are_an_error() {
         let (line, _other) = UnixStream::pair().unwrap();
         let listener = || Listener {
             protocol: Protocol::Http,

@@ -91,7 +91,7 @@ impl SubrequestClient {
         let mut last = self.last_warning.lock();
         if last.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {
             *last = Some(Instant::now());
-            warn!("no answer from {uri}: {}", chain(error));
+            warn!("no response from {uri}: {}", chain(error));
         }
     }
 

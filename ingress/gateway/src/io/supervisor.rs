@@ -173,7 +173,9 @@ impl Supervisor {
     }
 
     fn mark_broken(&mut self, next: &Worker) {
-        warn!("the new worker never got ready; the old one goes on until the program is replaced again");
+        warn!(
+            "the new worker never got ready; the old one keeps running until the program is replaced again"
+        );
         self.broken = next.version;
     }
 

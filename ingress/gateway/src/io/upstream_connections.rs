@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_closed_before_has_not_seen_the_request() {
+    async fn request_on_closed_connection_is_undelivered() {
         let (mut ours, digest, theirs) = used().await;
         // For the kernel, it makes no difference whether the request and the close cross on the wire.
         let sent = SentRequest::new(&digest).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_read_a_part_may_have_seen_it_all() {
+    async fn partly_read_request_counts_as_delivered() {
         for size in [0, 3, 6] {
             let (mut ours, digest, mut theirs) = used().await;
             let sent = SentRequest::new(&digest).unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_connection_is_known_without_reading() {
+    async fn detects_closed_connection_without_reading() {
         let (_ours, digest, theirs) = used().await;
         drop(theirs);
         assert!(!SentRequest::new(&digest).unwrap().was_open());

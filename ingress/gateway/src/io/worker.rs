@@ -144,7 +144,7 @@ pub async fn run(options: Options) -> Result<(), Error> {
     channel
         .write_all(&[READY])
         .await
-        .map_err(failed("telling the supervisor"))?;
+        .map_err(failed("notifying the supervisor"))?;
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
@@ -267,7 +267,7 @@ fn configure_listener(listener: &Listener, has_memory_limit: bool) -> std::io::R
 /// system's CAs.
 fn placeholder_ca_file() -> Result<OwnedFd, Error> {
     let file = memfd_create("authorities", MFdFlags::MFD_CLOEXEC)
-        .map_err(|error| failed("making a file")(error.into()))?;
+        .map_err(|error| failed("creating a file")(error.into()))?;
     let mut file = std::fs::File::from(file);
     file.write_all(certificates::placeholder_ca()?.as_bytes())
         .map_err(failed("writing a file"))?;

@@ -23,9 +23,9 @@ async function signIn({ page, url }, host) {
 }
 
 /** The session is one cookie among several, and Django also wants its cookie against forged requests. */
-async function staysSignedIn(stage, host) {
-  const { page, url, isSecure } = stage;
-  await signIn(stage, host);
+async function staysSignedIn(fixture, host) {
+  const { page, url, isSecure } = fixture;
+  await signIn(fixture, host);
   await page.goto(url(host, "/me"));
   assert.equal(await shown(page), "Zoë");
   const protocol = await page.evaluate(() => performance.getEntriesByType("navigation")[0].nextHopProtocol);
@@ -41,27 +41,27 @@ async function uploads({ page, url }, host) {
 }
 
 /** The application sends the end of the page only after the browser has shown its start. */
-async function streams({ page, url, folder }, host) {
-  await rm(`${folder}/go-on`, { force: true });
+async function streams({ page, url, dir }, host) {
+  await rm(`${dir}/go-on`, { force: true });
   const answer = await page.goto(url(host, "/stream"), { waitUntil: "commit" });
   await page.waitForSelector("#first");
-  await writeFile(`${folder}/go-on`, "");
+  await writeFile(`${dir}/go-on`, "");
   assert.equal(await shown(page), "in time");
   assert.equal(answer.headers()["content-encoding"], "gzip");
 }
 
 function shop(host) {
-  return async (stage) => {
-    await staysSignedIn(stage, host);
-    await uploads(stage, host);
-    await streams(stage, host);
+  return async (fixture) => {
+    await staysSignedIn(fixture, host);
+    await uploads(fixture, host);
+    await streams(fixture, host);
   };
 }
 
-async function forwardAuth(stage) {
-  const { page, url } = stage;
+async function forwardAuth(fixture) {
+  const { page, url } = fixture;
   assert.equal((await page.goto(url("guarded", "/me"))).status(), 401);
-  await signIn(stage, "guarded");
+  await signIn(fixture, "guarded");
 }
 
 /** A page asks for many files at once, each with the password. */

@@ -3,17 +3,17 @@
 //! `cases.mjs`.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
-#[path = "../gateway/stage.rs"]
+#[path = "../gateway/fixture.rs"]
 #[expect(dead_code, reason = "the other tests of the gateway use the rest")]
-mod stage;
+mod fixture;
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Duration;
 
+use fixture::Fixture;
 use skep_gateway::feed::{Backend, ExposedService, Feed};
 use skep_tests::{command, tools};
-use stage::Stage;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The ports that `run.mjs` gives the applications.
@@ -76,7 +76,7 @@ async fn applications_work_in_a_browser() {
         service("guarded", address, PHP, Some(("forwardauth.address", &verify))),
         service("staff", address, PHP, Some(("basicauth.users", &users))),
     ];
-    let stage = Stage::new(Feed {
+    let fixture = Fixture::new(Feed {
         services,
         ..Feed::default()
     })
@@ -85,10 +85,10 @@ async fn applications_work_in_a_browser() {
     node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/run.mjs"))
         .args([
             address.to_string(),
-            stage.http().1.to_string(),
-            stage.https().1.to_string(),
+            fixture.http().1.to_string(),
+            fixture.https().1.to_string(),
         ])
-        .arg(stage.folder.path())
+        .arg(fixture.dir.path())
         .env("NODE_PATH", tools::node_modules());
     let ran = tokio::task::spawn_blocking(move || command::run(&mut node, TIMEOUT)?.ok());
     println!("{}", ran.await.unwrap().unwrap());

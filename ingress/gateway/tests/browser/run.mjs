@@ -1,5 +1,5 @@
 //! Starts the applications and the browser, and runs the cases of `cases.mjs` over HTTP/2 and over HTTP/1.1. The arguments are the address
-//! for the applications, the gateway's ports for HTTP and HTTPS, and a folder for files.
+//! for the applications, the gateway's ports for HTTP and HTTPS, and a directory for files.
 
 import { spawn } from "node:child_process";
 import { createRequire } from "node:module";
@@ -13,8 +13,8 @@ const TIMEOUT_MS = 45000;
 /** Debian's packages are for Debian's Python. */
 const PYTHON = "/usr/bin/python3";
 
-const [address, http, https, folder] = process.argv.slice(2);
-const settings = [`session.save_path=${folder}`, "upload_max_filesize=20M", "post_max_size=20M", "output_buffering=0"];
+const [address, http, https, dir] = process.argv.slice(2);
+const settings = [`session.save_path=${dir}`, "upload_max_filesize=20M", "post_max_size=20M", "output_buffering=0"];
 /** By default, gunicorn closes a connection after 2 idle seconds. A busy machine can delay a POST until then. */
 const gunicorn = ["--threads", "4", "--keep-alive", "600", "--timeout", "600"];
 const applications = [
@@ -38,14 +38,14 @@ async function run(browser, name, test, scheme) {
   const page = await context.newPage();
   page.setDefaultTimeout(TIMEOUT_MS);
   const url = (host, path) => `${scheme}://${host}.test:${scheme === "https" ? https : http}${path}`;
-  const failure = await test({ page, url, folder, isSecure: scheme === "https" }).then(() => "", (error) => error.stack);
+  const failure = await test({ page, url, dir, isSecure: scheme === "https" }).then(() => "", (error) => error.stack);
   await context.close();
   console.log(`${name}, over ${scheme} ... ${failure ? `FAILED\n${failure}` : "ok"}`);
   return !failure;
 }
 
 let log = "";
-const env = { ...process.env, FOLDER: folder, PYTHONDONTWRITEBYTECODE: "1" };
+const env = { ...process.env, FOLDER: dir, PYTHONDONTWRITEBYTECODE: "1" };
 const cwd = fileURLToPath(new URL("applications", import.meta.url));
 const children = applications.map(([, program, words]) => spawn(program, words, { cwd, env, stdio: ["ignore", "ignore", "pipe"] }));
 for (const child of children) {

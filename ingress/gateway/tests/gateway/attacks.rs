@@ -13,22 +13,22 @@ use tokio::net::TcpStream;
 
 use crate::backend::{Task, feed};
 use crate::client::{PREFACE, fetch, frame, get, http2, raw, read_until_close, request, tls};
-use crate::stage::{Setting, Stage, until};
+use crate::fixture::{Config, Fixture, until};
 
 /// Starts a gateway whose client timeouts are one second.
-async fn with_short_timeouts(task: &Task) -> Stage {
-    let setting = Setting {
+async fn with_short_timeouts(task: &Task) -> Fixture {
+    let config = Config {
         max_wait: Some(1000),
-        ..Setting::new()
+        ..Config::new()
     };
-    Stage::with(setting, feed(&[task])).await
+    Fixture::with(config, feed(&[task])).await
 }
 
 #[tokio::test]
-async fn slow_heads_are_cut_off_however_they_drip() {
+async fn slow_request_heads_time_out() {
     let task = Task::new("a").await;
-    let stage = with_short_timeouts(&task).await;
-    let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+    let fixture = with_short_timeouts(&task).await;
+    let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
     stream
         .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\n")
         .await
@@ -45,23 +45,23 @@ async fn slow_heads_are_cut_off_however_they_drip() {
     read.read_to_string(&mut response).await.ok();
     assert!(response.starts_with("HTTP/1.1 408"), "{response}");
     drip.await.unwrap();
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
 }
 
 #[tokio::test]
-async fn silent_clients_are_cut_off() {
+async fn silent_clients_time_out() {
     let task = Task::new("a").await;
-    let stage = with_short_timeouts(&task).await;
-    assert_eq!(raw(stage.http(), "").await, "");
+    let fixture = with_short_timeouts(&task).await;
+    assert_eq!(raw(fixture.http(), "").await, "");
     // After a request, too.
-    let response = raw(stage.http(), "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n").await;
+    let response = raw(fixture.http(), "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     // Over HTTP/2, too.
-    let client = http2::<Full<Bytes>>(stage.https()).await;
+    let client = http2::<Full<Bytes>>(fixture.https()).await;
     until(|| client.is_closed()).await;
     // And in the middle of a body.
     let response = raw(
-        stage.http(),
+        fixture.http(),
         "POST / HTTP/1.1\r\nHost: web.test\r\nContent-Length: 9\r\n\r\nbody",
     )
     .await;
@@ -70,11 +70,11 @@ async fn silent_clients_are_cut_off() {
 
 /// The timeouts apply only to clients. Tasks may be slow, and so may both ends of a WebSocket.
 #[tokio::test]
-async fn patient_clients_are_not_cut_off() {
+async fn clients_awaiting_response_do_not_time_out() {
     let task = Task::new("a").await;
-    let stage = with_short_timeouts(&task).await;
-    let response = fetch(stage.http(), request("GET", "/late/2500"));
-    let mut socket = TcpStream::connect(stage.http()).await.unwrap();
+    let fixture = with_short_timeouts(&task).await;
+    let response = fetch(fixture.http(), request("GET", "/late/2500"));
+    let mut socket = TcpStream::connect(fixture.http()).await.unwrap();
     let upgrade = "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     socket.write_all(upgrade.as_bytes()).await.unwrap();
     assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
@@ -86,14 +86,14 @@ async fn patient_clients_are_not_cut_off() {
 }
 
 #[tokio::test]
-async fn clients_that_do_not_read_are_cut_off() {
+async fn clients_that_do_not_read_time_out() {
     let task = Task::new("a").await;
-    let stage = with_short_timeouts(&task).await;
-    let ask = "GET /bytes/1000000000 HTTP/1.1\r\nHost: web.test\r\n\r\n";
-    let mut plain = TcpStream::connect(stage.http()).await.unwrap();
-    plain.write_all(ask.as_bytes()).await.unwrap();
-    let mut secure = tls(stage.https(), "web.test", &["http/1.1"]).await.unwrap();
-    secure.write_all(ask.as_bytes()).await.unwrap();
+    let fixture = with_short_timeouts(&task).await;
+    let request_text = "GET /bytes/1000000000 HTTP/1.1\r\nHost: web.test\r\n\r\n";
+    let mut plain = TcpStream::connect(fixture.http()).await.unwrap();
+    plain.write_all(request_text.as_bytes()).await.unwrap();
+    let mut secure = tls(fixture.https(), "web.test", &["http/1.1"]).await.unwrap();
+    secure.write_all(request_text.as_bytes()).await.unwrap();
     // The gateway closes both connections long before it has sent everything.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut left = Vec::new();
@@ -113,9 +113,9 @@ async fn clients_that_do_not_read_are_cut_off() {
 }
 
 #[tokio::test]
-async fn requests_that_could_be_read_in_two_ways_are_refused() {
+async fn ambiguous_requests_are_rejected() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let hidden = "0\r\n\r\nGET /hidden HTTP/1.1\r\nHost: web.test\r\n\r\n";
     let host = "Host: web.test";
     let heads = [
@@ -136,27 +136,27 @@ async fn requests_that_could_be_read_in_two_ways_are_refused() {
         format!("GET path HTTP/1.1\r\n{host}"),
     ];
     for head in heads {
-        let response = raw(stage.http(), &format!("{head}\r\n\r\n{hidden}")).await;
+        let response = raw(fixture.http(), &format!("{head}\r\n\r\n{hidden}")).await;
         assert!(response.starts_with("HTTP/1.1 400"), "{head}: {response}");
         assert_eq!(response.matches("HTTP/1.1").count(), 1, "{head}: {response}");
     }
 }
 
 #[tokio::test]
-async fn heads_may_be_large_but_not_endless() {
+async fn request_head_size_is_limited() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let with_cookie = |size: usize| {
         let cookie = "x".repeat(size);
         format!("GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\nCookie: {cookie}\r\n\r\n")
     };
     assert!(
-        raw(stage.http(), &with_cookie(40_000))
+        raw(fixture.http(), &with_cookie(40_000))
             .await
             .starts_with("HTTP/1.1 200")
     );
     assert!(
-        raw(stage.http(), &with_cookie(80_000))
+        raw(fixture.http(), &with_cookie(80_000))
             .await
             .starts_with("HTTP/1.1 431")
     );
@@ -164,10 +164,10 @@ async fn heads_may_be_large_but_not_endless() {
 
 /// An HTTP/2 client can stall a single response or a single request while its connection stays alive.
 #[tokio::test]
-async fn http2_requests_that_stop_are_ended() {
+async fn stalled_http2_requests_time_out() {
     let task = Task::new("a").await;
-    let stage = with_short_timeouts(&task).await;
-    let mut client = http2(stage.https()).await;
+    let fixture = with_short_timeouts(&task).await;
+    let mut client = http2(fixture.https()).await;
     let empty = || BodyExt::boxed(Full::<Bytes>::default());
     let get = |path: &str| {
         Request::get(format!("https://web.test{path}"))
@@ -195,9 +195,9 @@ async fn http2_requests_that_stop_are_ended() {
 #[tokio::test]
 async fn rapid_resets_end_the_connection() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     for pause in [Duration::ZERO, Duration::from_millis(1)] {
-        let mut stream = discarding_connection(&stage).await;
+        let mut stream = discarding_connection(&fixture).await;
         let mut sent = 0;
         for id in (1..200_001_u32).step_by(2) {
             // One complete request: "GET https://web.test/silent".
@@ -217,7 +217,7 @@ async fn rapid_resets_end_the_connection() {
             }
         }
         assert!(sent < 100_000, "the gateway took all of them");
-        assert_eq!(get(stage.http(), "/").await["task"], "a");
+        assert_eq!(get(fixture.http(), "/").await["task"], "a");
     }
 }
 
@@ -225,25 +225,30 @@ async fn rapid_resets_end_the_connection() {
 #[tokio::test]
 async fn endless_continuations_end_the_connection() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let mut stream = discarding_connection(&stage).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let mut stream = discarding_connection(&fixture).await;
     stream
         .write_all(&frame(1, 1, 1, b"\x82\x87\x04\x01/\x41\x08web.test"))
         .await
         .unwrap();
     // Each frame has an unknown header of 16 kB.
-    let piece = frame(9, 0, 1, &b"\x00\x01a\x01b".repeat(3000));
+    let continuation = frame(9, 0, 1, &b"\x00\x01a\x01b".repeat(3000));
     let mut sent = 0;
-    while stream.write_all(&piece).await.and(stream.flush().await).is_ok() {
-        sent += piece.len();
+    while stream
+        .write_all(&continuation)
+        .await
+        .and(stream.flush().await)
+        .is_ok()
+    {
+        sent += continuation.len();
         assert!(sent < 100 << 20, "the gateway took all of it");
     }
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
 }
 
 /// Opens an HTTP/2 connection whose client reads and discards all responses.
-async fn discarding_connection(stage: &Stage) -> impl tokio::io::AsyncWrite + Unpin + use<> {
-    let stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
+async fn discarding_connection(fixture: &Fixture) -> impl tokio::io::AsyncWrite + Unpin + use<> {
+    let stream = tls(fixture.https(), "web.test", &["h2"]).await.unwrap();
     let (mut read, mut write) = tokio::io::split(stream);
     write.write_all(PREFACE).await.unwrap();
     write.write_all(&frame(4, 0, 0, b"")).await.unwrap();
@@ -254,14 +259,14 @@ async fn discarding_connection(stage: &Stage) -> impl tokio::io::AsyncWrite + Un
 #[tokio::test]
 async fn one_address_cannot_take_all_connections() {
     let task = Task::new("a").await;
-    let setting = Setting {
+    let config = Config {
         connections: 5,
-        ..Setting::new()
+        ..Config::new()
     };
-    let stage = Stage::with(setting, feed(&[&task])).await;
+    let fixture = Fixture::with(config, feed(&[&task])).await;
     let mut open = Vec::new();
     for _ in 0..5 {
-        open.push(TcpStream::connect(stage.http()).await.unwrap());
+        open.push(TcpStream::connect(fixture.http()).await.unwrap());
     }
     // Each connection is served, so the gateway has counted them all.
     for stream in &mut open {
@@ -271,13 +276,13 @@ async fn one_address_cannot_take_all_connections() {
             .unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
     }
-    let mut more = TcpStream::connect(stage.http()).await.unwrap();
+    let mut more = TcpStream::connect(fixture.http()).await.unwrap();
     assert_eq!(read_until_close(&mut more).await, "", "one too many");
     // Another address is not affected.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = socket
-        .connect(format!("127.0.0.1:{}", stage.http().1).parse().unwrap())
+        .connect(format!("127.0.0.1:{}", fixture.http().1).parse().unwrap())
         .await
         .unwrap();
     other
@@ -288,7 +293,7 @@ async fn one_address_cannot_take_all_connections() {
     // A freed slot can be used again.
     drop(open);
     loop {
-        let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+        let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
         let sent = stream
             .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n")
             .await;

@@ -158,8 +158,8 @@ async fn handle(mut request: Request<Incoming>, id: &str, events: Arc<Notify>) -
                 let (mut read, mut write) = tokio::io::split(TokioIo::new(upgraded));
                 tokio::io::copy(&mut read, &mut write).await.ok();
             });
-            let answer = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
-            answer
+            let response = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
+            response
                 .header(UPGRADE, "websocket")
                 .header("connection", "Upgrade")
                 .body(text(""))

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::backend::{Task, feed};
 use crate::client::{fetch, request, tls};
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 fn make(name: &str, domains: &[&str], algorithm: &'static SignatureAlgorithm) -> Certificate {
     let key = KeyPair::generate_for(algorithm).unwrap();
@@ -50,8 +50,8 @@ pub fn acceptor() -> TlsAcceptor {
 }
 
 /// The first name in the certificate that a client gets for `name`.
-async fn presented_name(stage: &Stage, name: &str) -> String {
-    let stream = tls(stage.https(), name, &["http/1.1"]).await.unwrap();
+async fn presented_name(fixture: &Fixture, name: &str) -> String {
+    let stream = tls(fixture.https(), name, &["http/1.1"]).await.unwrap();
     let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
     let (_, certificate) = X509Certificate::from_der(&certificate).unwrap();
     let names = certificate.subject_alternative_name().unwrap().unwrap();
@@ -59,15 +59,15 @@ async fn presented_name(stage: &Stage, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
+async fn new_certificates_are_served_immediately() {
     let exact = make(
         "exact",
         &["shop.example.com", "www.example.com"],
         &PKCS_ECDSA_P256_SHA256,
     );
     let wildcard = make("wildcard", &["*.example.com"], &PKCS_ECDSA_P256_SHA256);
-    let mut stage = Stage::new(Feed::default()).await;
-    let before = presented_name(&stage, "shop.example.com").await;
+    let mut fixture = Fixture::new(Feed::default()).await;
+    let before = presented_name(&fixture, "shop.example.com").await;
     assert!(before.contains("no-certificate-yet"), "{before}");
 
     let broken = Certificate {
@@ -75,7 +75,7 @@ async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
         pem: "not at all".to_owned(),
     };
     let certificates = vec![exact, wildcard, broken];
-    let response = stage
+    let response = fixture
         .send_feed(Feed {
             certificates,
             ..Feed::default()
@@ -93,38 +93,46 @@ async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
         ("a.b.example.com", "no-certificate-yet"),
         ("example.com", "no-certificate-yet"),
     ] {
-        let shown = presented_name(&stage, name).await;
+        let shown = presented_name(&fixture, name).await;
         assert!(shown.contains(expected), "{name}: {shown}");
     }
 }
 
 /// RFC 8555, 8.3.
 #[tokio::test]
-async fn an_acme_server_finds_the_proof_over_http() {
+async fn serves_http_01_challenge() {
     let task = Task::new("a").await;
     let mut feed = feed(&[&task]);
     feed.challenges = vec![challenge()];
-    let stage = Stage::new(feed).await;
-    let answer = fetch(stage.http(), request("GET", "/.well-known/acme-challenge/token")).await;
-    assert_eq!(answer.status(), StatusCode::OK);
+    let fixture = Fixture::new(feed).await;
+    let response = fetch(
+        fixture.http(),
+        request("GET", "/.well-known/acme-challenge/token"),
+    )
+    .await;
+    assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(
-        answer.into_body().collect().await.unwrap().to_bytes(),
+        response.into_body().collect().await.unwrap().to_bytes(),
         "token.thumbprint"
     );
     // Another token may belong to the task itself.
-    let answer = fetch(stage.http(), request("GET", "/.well-known/acme-challenge/other")).await;
-    assert_eq!(crate::client::json_body(answer).await["task"], "a");
+    let response = fetch(
+        fixture.http(),
+        request("GET", "/.well-known/acme-challenge/other"),
+    )
+    .await;
+    assert_eq!(crate::client::json_body(response).await["task"], "a");
 }
 
 /// RFC 8737, 3.
 #[tokio::test]
-async fn an_acme_server_finds_the_proof_in_a_handshake() {
-    let stage = Stage::new(Feed {
+async fn serves_tls_alpn_01_challenge() {
+    let fixture = Fixture::new(Feed {
         challenges: vec![challenge()],
         ..Feed::default()
     })
     .await;
-    let stream = tls(stage.https(), "shop.example.com", &["acme-tls/1"])
+    let stream = tls(fixture.https(), "shop.example.com", &["acme-tls/1"])
         .await
         .unwrap();
     let session = stream.get_ref().1;
@@ -142,7 +150,7 @@ async fn an_acme_server_finds_the_proof_in_a_handshake() {
     assert_eq!(proof.value, expected);
     // A name without a challenge must fail, and must not get another certificate.
     assert!(
-        tls(stage.https(), "other.example.com", &["acme-tls/1"])
+        tls(fixture.https(), "other.example.com", &["acme-tls/1"])
             .await
             .is_err()
     );
@@ -166,7 +174,7 @@ async fn sessions_are_resumed() {
     let task = Task::new("a").await;
     let mut feed = feed(&[&task]);
     feed.certificates = vec![certificate];
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(
@@ -174,7 +182,7 @@ async fn sessions_are_resumed() {
     ));
     let mut kinds = Vec::new();
     for _ in 0..2 {
-        let stream = tokio::net::TcpStream::connect(stage.https()).await.unwrap();
+        let stream = tokio::net::TcpStream::connect(fixture.https()).await.unwrap();
         let mut stream = connector
             .connect("web.test".try_into().unwrap(), stream)
             .await

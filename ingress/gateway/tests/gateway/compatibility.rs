@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use crate::backend::{Task, feed, labelled};
 use crate::client::{PREFACE, fetch, frame, http2, json_body, next_frame, raw, request, tls};
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 const COMPRESS: [(&str, &str); 3] = [
     ("traefik.http.routers.web.middlewares", "small"),
@@ -35,16 +35,16 @@ fn get(path: &str, headers: &[(&str, &str)]) -> Request<Full<Bytes>> {
 async fn rules_and_tasks_see_all_cookies_in_one_header() {
     let task = Task::new("a").await;
     let rule = [("traefik.http.routers.secure.rule", "Header(`Cookie`, `a=1; b=2`)")];
-    let stage = Stage::new(labelled(&task, &rule)).await;
+    let fixture = Fixture::new(labelled(&task, &rule)).await;
     let request = get("/", &[("cookie", "a=1"), ("cookie", ""), ("cookie", "b=2")]);
-    let seen = json_body(http2(stage.https()).await.send_request(request).await.unwrap()).await;
+    let seen = json_body(http2(fixture.https()).await.send_request(request).await.unwrap()).await;
     assert_eq!(seen["headers"]["cookie"], json!(["a=1; b=2"]));
 }
 
 #[tokio::test]
 async fn targets_may_have_quotes_and_angle_brackets() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let target = r#"/q?up{job="node"}<>"#;
     let seen = r#""path":"/q?up{job=%22node%22}%3C%3E""#;
     // The body looks like a request, and must keep its length. The last target grows beyond one read.
@@ -54,12 +54,12 @@ async fn targets_may_have_quotes_and_angle_brackets() {
         "GET /?{} HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n",
         "<".repeat(9000)
     );
-    let answers = raw(stage.http(), &format!("{post}{post}{long}")).await;
-    let counts =
-        ["HTTP/1.1 200", seen, "\"size\":20", &"%3C".repeat(9000)].map(|text| answers.matches(text).count());
-    assert_eq!(counts, [3, 2, 2, 1], "{answers}");
+    let responses = raw(fixture.http(), &format!("{post}{post}{long}")).await;
+    let counts = ["HTTP/1.1 200", seen, "\"size\":20", &"%3C".repeat(9000)]
+        .map(|text| responses.matches(text).count());
+    assert_eq!(counts, [3, 2, 2, 1], "{responses}");
 
-    let mut stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
+    let mut stream = tls(fixture.https(), "web.test", &["h2"]).await.unwrap();
     let head = [b"\x82\x87\x04\x13", target.as_bytes(), b"\x41\x08web.test"].concat();
     let frames = [PREFACE, &frame(4, 0, 0, b""), &frame(1, 5, 1, &head)].concat();
     stream.write_all(&frames).await.unwrap();
@@ -88,19 +88,19 @@ async fn a_compressed_page_streams() {
         }
     });
     let task = task.await;
-    let stage = Stage::new(labelled(&task, &COMPRESS)).await;
+    let fixture = Fixture::new(labelled(&task, &COMPRESS)).await;
     for is_http2 in [false, true] {
         let mut plain = request("GET", "/");
         plain
             .headers_mut()
             .insert("accept-encoding", "br, gzip".parse().unwrap());
         let mut response = match is_http2 {
-            true => http2(stage.https())
+            true => http2(fixture.https())
                 .await
                 .send_request(get("/", &[("accept-encoding", "gzip")]))
                 .await
                 .unwrap(),
-            false => fetch(stage.http(), plain).await,
+            false => fetch(fixture.http(), plain).await,
         };
         let mut page = GzDecoder::new(Vec::new());
         while let Some(part) = response.frame().await {
@@ -117,7 +117,7 @@ async fn a_compressed_page_streams() {
 }
 
 #[tokio::test]
-async fn an_answer_of_known_length_streams() {
+async fn response_of_known_length_streams() {
     let task = Task::raw("a", async |mut stream| {
         assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
         // HTTP/2 forbids this `TE`.
@@ -128,14 +128,14 @@ async fn an_answer_of_known_length_streams() {
         std::future::pending::<()>().await;
     });
     let task = task.await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let mut client = http2(stage.https()).await;
-    for mut answer in [
-        fetch(stage.http(), request("GET", "/")).await,
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let mut client = http2(fixture.https()).await;
+    for mut response in [
+        fetch(fixture.http(), request("GET", "/")).await,
         client.send_request(get("/", &[])).await.unwrap(),
     ] {
         assert_eq!(
-            answer.frame().await.unwrap().unwrap().into_data().unwrap(),
+            response.frame().await.unwrap().unwrap().into_data().unwrap(),
             "first"
         );
     }
@@ -143,10 +143,10 @@ async fn an_answer_of_known_length_streams() {
 
 /// This happens when a user scrolls through photos.
 #[tokio::test]
-async fn a_client_may_take_back_hundreds_of_requests() {
+async fn client_may_cancel_hundreds_of_requests() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let mut client = http2(stage.https()).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let mut client = http2(fixture.https()).await;
     for _ in 0..300 {
         drop(client.send_request(get("/events", &[])).await.unwrap());
     }
@@ -171,9 +171,9 @@ async fn each_side_gets_the_framing_of_its_version() {
         stream.write_all(response.as_bytes()).await.unwrap();
     });
     let task = task.await;
-    let stage = Stage::new(labelled(&task, &COMPRESS)).await;
+    let fixture = Fixture::new(labelled(&task, &COMPRESS)).await;
     let response = raw(
-        stage.http(),
+        fixture.http(),
         "GET / HTTP/1.0\r\nHost: web.test\r\nConnection: keep-alive\r\n\r\n",
     )
     .await;
@@ -182,15 +182,15 @@ async fn each_side_gets_the_framing_of_its_version() {
     let mut old = request("GET", "/old");
     old.headers_mut()
         .insert("accept-encoding", "gzip".parse().unwrap());
-    let response = fetch(stage.http(), old).await;
+    let response = fetch(fixture.http(), old).await;
     assert_eq!(response.version(), http::Version::HTTP_11);
     assert_eq!(response.headers()["content-encoding"], "gzip");
 }
 
 #[tokio::test]
-async fn upgrades_pass_unless_they_lead_around_the_rules() {
+async fn upgrades_pass_unless_they_bypass_routing() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     for (protocol, status) in [
         ("tcp", "101"),
         ("SPDY/3.1", "101"),
@@ -198,7 +198,7 @@ async fn upgrades_pass_unless_they_lead_around_the_rules() {
         ("tcp, h2c", "200"),
         ("HTTP/2.0", "200"),
     ] {
-        let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+        let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
         let head = format!(
             "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );

@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 
 use crate::backend::{Task, feed};
 use crate::client::raw;
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 const PROXY: &str = "PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r\n";
 
@@ -29,9 +29,9 @@ fn request(path: &str, forwarded_for: &str) -> String {
     )
 }
 
-async fn status(stage: &Stage, preamble: &str, forwarded_for: &str) -> String {
+async fn status(fixture: &Fixture, preamble: &str, forwarded_for: &str) -> String {
     let response = raw(
-        stage.http(),
+        fixture.http(),
         &format!("{preamble}{}", request("/", forwarded_for)),
     )
     .await;
@@ -41,25 +41,25 @@ async fn status(stage: &Stage, preamble: &str, forwarded_for: &str) -> String {
 #[tokio::test]
 async fn a_banned_client_is_refused_whatever_it_claims() {
     let task = Task::new("a").await;
-    let mut stage = Stage::new(banning(&task, &["203.0.113.0/24", "127.0.0.0/8"], &[])).await;
+    let mut fixture = Fixture::new(banning(&task, &["203.0.113.0/24", "127.0.0.0/8"], &[])).await;
     // A feed without changes keeps the bans.
-    stage.send_feed(banning(&task, &[], &[])).await;
+    fixture.send_feed(banning(&task, &[], &[])).await;
     for claim in [
         "203.0.113.7",
         "192.0.2.9, 203.0.113.7",
         "\u{e9}, 203.0.113.7",
         "192.0.2.9\r\nX-Forwarded-For: 203.0.113.7",
     ] {
-        assert_eq!(status(&stage, "", claim).await, "403", "{claim}");
+        assert_eq!(status(&fixture, "", claim).await, "403", "{claim}");
     }
-    assert_eq!(status(&stage, PROXY, "192.0.2.9").await, "403");
-    assert_eq!(status(&stage, "", "203.0.113.7, 192.0.2.9").await, "200");
-    assert_eq!(status(&stage, "", "127.0.0.1").await, "200");
-    stage.send_feed(banning(&task, &[], &["203.0.113.0/24"])).await;
-    assert_eq!(status(&stage, PROXY, "192.0.2.9").await, "200");
-    stage.stop().await;
+    assert_eq!(status(&fixture, PROXY, "192.0.2.9").await, "403");
+    assert_eq!(status(&fixture, "", "203.0.113.7, 192.0.2.9").await, "200");
+    assert_eq!(status(&fixture, "", "127.0.0.1").await, "200");
+    fixture.send_feed(banning(&task, &[], &["203.0.113.0/24"])).await;
+    assert_eq!(status(&fixture, PROXY, "192.0.2.9").await, "200");
+    fixture.stop().await;
     assert_eq!(
-        stage.counted().await["deny-list@internal"].answers,
+        fixture.counted().await["deny-list@internal"].answers,
         [0, 0, 0, 5, 0]
     );
 }
@@ -67,17 +67,17 @@ async fn a_banned_client_is_refused_whatever_it_claims() {
 #[tokio::test]
 async fn a_ban_ends_only_the_open_requests_of_its_client() {
     let task = Task::new("a").await;
-    let mut stage = Stage::new(banning(&task, &[], &[])).await;
+    let mut fixture = Fixture::new(banning(&task, &[], &[])).await;
     let mut streams = Vec::new();
     for (preamble, client) in [("", "203.0.113.7"), (PROXY, "192.0.2.9"), ("", "192.0.2.9")] {
-        let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+        let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
         // The response is larger than all buffers, so the request stays open until the client reads it.
         let text = format!("{preamble}{}", request("/bytes/50000000", client));
         stream.write_all(text.as_bytes()).await.unwrap();
         stream.read_u8().await.unwrap();
         streams.push(stream);
     }
-    stage.send_feed(banning(&task, &["203.0.113.7/32"], &[])).await;
+    fixture.send_feed(banning(&task, &["203.0.113.7/32"], &[])).await;
     let mut completed = Vec::new();
     for mut stream in streams {
         let size = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;

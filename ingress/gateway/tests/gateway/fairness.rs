@@ -13,24 +13,24 @@ use tokio::task::JoinSet;
 
 use crate::backend::{Task, feed, labelled};
 use crate::client::{PREFACE, frame, next_frame, read_until_close, tls};
-use crate::stage::{Setting, Stage};
+use crate::fixture::{Config, Fixture};
 
 const MIB: u64 = 1 << 20;
 
-async fn with_memory_limit(task: &Task, memory: u64) -> Stage {
-    let setting = Setting {
+async fn with_memory_limit(task: &Task, memory: u64) -> Fixture {
+    let config = Config {
         memory: Some(memory),
-        ..Setting::new()
+        ..Config::new()
     };
-    Stage::with(setting, feed(&[task])).await
+    Fixture::with(config, feed(&[task])).await
 }
 
 /// Sends `text` from the address 127.0.0.`client`.
-async fn send(stage: &Stage, client: u8, text: &str) -> TcpStream {
+async fn send(fixture: &Fixture, client: u8, text: &str) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, client], 0).into()).unwrap();
     let mut stream = socket
-        .connect(([127, 0, 0, 1], stage.http().1).into())
+        .connect(([127, 0, 0, 1], fixture.http().1).into())
         .await
         .unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
@@ -41,9 +41,9 @@ fn get(path: &str, header: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n{header}\r\n")
 }
 
-async fn websocket(stage: &Stage, client: u8) -> TcpStream {
+async fn websocket(fixture: &Fixture, client: u8) -> TcpStream {
     let upgrade = "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-    let mut socket = send(stage, client, upgrade).await;
+    let mut socket = send(fixture, client, upgrade).await;
     assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
     socket
 }
@@ -53,8 +53,8 @@ async fn echoes(socket: &mut TcpStream) -> bool {
 }
 
 /// Returns the worker's peak memory in bytes, without the program itself.
-fn peak(stage: &Stage) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", stage.workers()[0])).unwrap();
+fn peak(fixture: &Fixture) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", fixture.workers()[0])).unwrap();
     let bytes = |name| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
@@ -63,13 +63,13 @@ fn peak(stage: &Stage) -> u64 {
 }
 
 #[tokio::test]
-async fn clients_that_take_no_data_stay_within_the_memory() {
+async fn stalled_readers_stay_within_memory_limit() {
     let task = Task::new("a").await;
-    let stage = with_memory_limit(&task, 64 * MIB).await;
-    let mut quiet = websocket(&stage, 2).await;
+    let fixture = with_memory_limit(&task, 64 * MIB).await;
+    let mut quiet = websocket(&fixture, 2).await;
     let mut open = Vec::new();
     for _ in 0..8 {
-        let mut stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
+        let mut stream = tls(fixture.https(), "web.test", &["h2"]).await.unwrap();
         // The window of each stream is 0.
         let mut frames = [PREFACE, &frame(4, 0, 0, b"\0\x04\0\0\0\0")].concat();
         let mut waiting: HashSet<u32> = (1..200).step_by(2).collect();
@@ -90,19 +90,19 @@ async fn clients_that_take_no_data_stay_within_the_memory() {
         }
         open.push(stream);
     }
-    let download = read_until_close(&mut send(&stage, 3, &get("/bytes/5000000", "")).await).await;
+    let download = read_until_close(&mut send(&fixture, 3, &get("/bytes/5000000", "")).await).await;
     assert!(download.len() > 5_000_000, "{}", download.len());
     assert!(echoes(&mut quiet).await);
-    let taken = peak(&stage);
-    assert!(taken < 64 * MIB, "{} MiB", taken / MIB);
-    assert!(stage.log().contains("the gateway is full"));
+    let peak_bytes = peak(&fixture);
+    assert!(peak_bytes < 64 * MIB, "{} MiB", peak_bytes / MIB);
+    assert!(fixture.log().contains("the gateway is full"));
 }
 
 /// Each byte of these heads stands for a header.
 #[tokio::test]
-async fn bursts_of_swollen_heads_stay_within_the_memory() {
+async fn bursts_of_large_heads_stay_within_memory_limit() {
     let task = Task::new("a").await;
-    let stage = with_memory_limit(&task, 64 * MIB).await;
+    let fixture = with_memory_limit(&task, 64 * MIB).await;
     let start = b"\x82\x86\x04\x07/silent\x01\x08web.test".as_slice();
     let mut frames = [
         PREFACE,
@@ -115,28 +115,28 @@ async fn bursts_of_swollen_heads_stay_within_the_memory() {
     }
     let mut open = Vec::new();
     for _ in 0..20 {
-        let mut stream = send(&stage, 2, "").await;
+        let mut stream = send(&fixture, 2, "").await;
         stream.write_all(&frames).await.unwrap();
         open.push(stream);
     }
     for mut stream in open {
         while next_frame(&mut stream).await.is_some_and(|(_, id, _)| id != 99) {}
     }
-    let taken = peak(&stage);
-    assert!(taken < 64 * MIB, "{} MiB", taken / MIB);
+    let peak_bytes = peak(&fixture);
+    assert!(peak_bytes < 64 * MIB, "{} MiB", peak_bytes / MIB);
 }
 
 #[tokio::test]
-async fn a_full_gateway_makes_room_for_newcomers() {
+async fn full_gateway_evicts_to_admit_new_clients() {
     let task = Task::new("a").await;
     // This is enough memory for about fifty WebSockets.
-    let mut stage = with_memory_limit(&task, 20 * MIB).await;
-    let mut modest = websocket(&stage, 2).await;
+    let mut fixture = with_memory_limit(&task, 20 * MIB).await;
+    let mut modest = websocket(&fixture, 2).await;
     let mut greedy = Vec::new();
     for number in 0..80 {
-        greedy.push(websocket(&stage, 10 + number % 4).await);
+        greedy.push(websocket(&fixture, 10 + number % 4).await);
     }
-    let response = read_until_close(&mut send(&stage, 3, &get("/", "")).await).await;
+    let response = read_until_close(&mut send(&fixture, 3, &get("/", "")).await).await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert!(
         echoes(&mut modest).await,
@@ -144,12 +144,12 @@ async fn a_full_gateway_makes_room_for_newcomers() {
     );
     assert!(!echoes(&mut greedy[0]).await && echoes(&mut greedy[79]).await);
     drop((modest, greedy));
-    stage.stop().await;
-    let counted = stage.counted().await;
+    fixture.stop().await;
+    let counted = fixture.counted().await;
     assert_eq!(
         counted["web"].answers.iter().sum::<u64>(),
         82,
-        "also the requests that gave way are counted"
+        "evicted requests are counted too"
     );
 }
 
@@ -161,10 +161,15 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
         ("traefik.http.routers.web.middlewares", "auth"),
         ("traefik.http.middlewares.auth.basicauth.users", &users[..]),
     ];
-    let stage = Stage::new(labelled(&task, &labels)).await;
+    let fixture = Fixture::new(labelled(&task, &labels)).await;
     let mut guesses = JoinSet::new();
     for _ in 0..60 {
-        let mut stream = send(&stage, 2, &get("/", "Authorization: Basic dXNlcjp3cm9uZw==\r\n")).await;
+        let mut stream = send(
+            &fixture,
+            2,
+            &get("/", "Authorization: Basic dXNlcjp3cm9uZw==\r\n"),
+        )
+        .await;
         guesses.spawn(async move { read_until_close(&mut stream).await });
     }
     assert!(
@@ -177,7 +182,7 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
     );
     let login = get("/", "Authorization: Basic dXNlcjpzZWNyZXQ=\r\n");
     assert!(
-        read_until_close(&mut send(&stage, 3, &login).await)
+        read_until_close(&mut send(&fixture, 3, &login).await)
             .await
             .starts_with("HTTP/1.1 200")
     );
@@ -186,11 +191,11 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
 }
 
 #[tokio::test]
-async fn answers_that_nobody_takes_do_not_block_the_connection_to_a_task() {
+async fn unread_responses_do_not_block_upstream_connection() {
     let task = Task::new("a").await;
     let label = [("traefik.http.services.web.loadbalancer.server.scheme", "h2c")];
-    let stage = Stage::new(labelled(&task, &label)).await;
-    let stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
+    let fixture = Fixture::new(labelled(&task, &label)).await;
+    let stream = tls(fixture.https(), "web.test", &["h2"]).await.unwrap();
     let mut options = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
     options.initial_stream_window_size(65_536);
     let (mut client, connection) = options.handshake(TokioIo::new(stream)).await.unwrap();

@@ -17,10 +17,10 @@ fn the_documentation_has_all_labels() {
     let text = fs::read_to_string(path).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (table, after) = rest.split_once(END).unwrap();
-    let wanted = known_labels::markdown();
-    if table != wanted && std::env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
-        fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
+    let expected = known_labels::markdown();
+    if table != expected && std::env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
+        fs::write(path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
         return;
     }
-    assert_eq!(table, wanted, "run this test with INSTA_UPDATE=always");
+    assert_eq!(table, expected, "run this test with INSTA_UPDATE=always");
 }

@@ -8,13 +8,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::backend::{PORT, Task, service};
 use crate::client::{fetch, json_body, raw, request};
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 #[tokio::test]
-async fn another_service_decides_who_may_pass() {
+async fn forward_auth_controls_access() {
     let task = Task::new("a").await;
     let auth = Task::new("auth").await;
-    let mut stage = Stage::new(Feed::default()).await;
+    let mut fixture = Fixture::new(Feed::default()).await;
     let guarded = |path: &str, port: u16| {
         let address = format!("http://{}:{port}{path}", auth.backend.address);
         let labels = [
@@ -31,14 +31,14 @@ async fn another_service_decides_who_may_pass() {
         ("/status/401", PORT, StatusCode::UNAUTHORIZED),
         ("/", PORT + 1, StatusCode::INTERNAL_SERVER_ERROR),
     ] {
-        stage.send_feed(guarded(path, port)).await;
-        let response = fetch(stage.http(), request("POST", "/")).await;
+        fixture.send_feed(guarded(path, port)).await;
+        let response = fetch(fixture.http(), request("POST", "/")).await;
         assert_eq!(response.status(), status, "{path}");
     }
 }
 
 #[tokio::test]
-async fn errors_have_the_page_of_another_service() {
+async fn error_pages_are_fetched_from_another_service() {
     let task = Task::new("a").await;
     let pages = Task::new("pages").await;
     let labels = [
@@ -64,8 +64,8 @@ async fn errors_have_the_page_of_another_service() {
         services: vec![service(tasks, &labels), second.clone()],
         ..Feed::default()
     };
-    let mut stage = Stage::new(feed(&[&task])).await;
-    let response = fetch(stage.http(), request("GET", "/status/503")).await;
+    let mut fixture = Fixture::new(feed(&[&task])).await;
+    let response = fetch(fixture.http(), request("GET", "/status/503")).await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     let page = json_body(response).await;
     assert_eq!(
@@ -74,21 +74,21 @@ async fn errors_have_the_page_of_another_service() {
     );
     assert_eq!(page["headers"]["host"][0], "web.test");
     // Other statuses are unchanged.
-    let response = fetch(stage.http(), request("GET", "/status/404")).await;
+    let response = fetch(fixture.http(), request("GET", "/status/404")).await;
     assert_eq!(
         response.into_body().collect().await.unwrap().to_bytes(),
         "of the task"
     );
     // The gateway's own errors get the page, too.
     let absent = Task::absent("absent");
-    stage.send_feed(feed(&[&absent])).await;
-    let response = fetch(stage.http(), request("GET", "/")).await;
+    fixture.send_feed(feed(&[&absent])).await;
+    let response = fetch(fixture.http(), request("GET", "/")).await;
     assert_eq!(response.status(), StatusCode::BAD_GATEWAY);
     assert_eq!(json_body(response).await["path"], "/page-502");
 }
 
 #[tokio::test]
-async fn passwords_are_asked_for() {
+async fn basic_auth_requires_password() {
     let task = Task::new("a").await;
     // "secret", with a cost that takes some time.
     let hash = bcrypt::hash("secret", 10).unwrap();
@@ -101,9 +101,9 @@ async fn passwords_are_asked_for() {
         services: vec![service(&[&task], &labels)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     assert_eq!(
-        fetch(stage.http(), request("GET", "/")).await.status(),
+        fetch(fixture.http(), request("GET", "/")).await.status(),
         StatusCode::UNAUTHORIZED
     );
     for (word, status) in [
@@ -114,12 +114,12 @@ async fn passwords_are_asked_for() {
         request
             .headers_mut()
             .insert("authorization", format!("Basic {word}").parse().unwrap());
-        assert_eq!(fetch(stage.http(), request).await.status(), status, "{word}");
+        assert_eq!(fetch(fixture.http(), request).await.status(), status, "{word}");
     }
 }
 
 #[tokio::test]
-async fn large_bodies_are_refused_if_the_router_says_so() {
+async fn request_body_limit_is_enforced() {
     let task = Task::new("a").await;
     let absent = Task::absent("absent");
     let labels = [
@@ -133,7 +133,7 @@ async fn large_bodies_are_refused_if_the_router_says_so() {
         services: vec![service(&[&task, &absent], &labels)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     for (size, status) in [(1000, "200"), (1001, "413")] {
         let body = "x".repeat(size);
         let head = "POST / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n";
@@ -141,7 +141,7 @@ async fn large_bodies_are_refused_if_the_router_says_so() {
             let known = format!("{head}Content-Length: {size}\r\n\r\n{body}");
             let chunked = format!("{head}Transfer-Encoding: chunked\r\n\r\n{size:x}\r\n{body}\r\n0\r\n\r\n");
             for request in [known, chunked] {
-                let response = raw(stage.http(), &request).await;
+                let response = raw(fixture.http(), &request).await;
                 assert!(
                     response.starts_with(&format!("HTTP/1.1 {status}")),
                     "{size}: {response}"
@@ -152,7 +152,7 @@ async fn large_bodies_are_refused_if_the_router_says_so() {
 }
 
 #[tokio::test]
-async fn large_answers_are_kept_back_if_the_router_says_so() {
+async fn response_body_limit_is_enforced() {
     let chunked = Task::raw("chunked", async |mut stream| {
         assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -172,13 +172,13 @@ async fn large_answers_are_kept_back_if_the_router_says_so() {
         services: vec![service(&[task], &labels)],
         ..Feed::default()
     };
-    let mut stage = Stage::new(feed(&task)).await;
+    let mut fixture = Fixture::new(feed(&task)).await;
     for (method, size, status) in [("GET", 1000, 200), ("GET", 1001, 500), ("HEAD", 1001, 200)] {
-        let response = fetch(stage.http(), request(method, &format!("/text/{size}"))).await;
+        let response = fetch(fixture.http(), request(method, &format!("/text/{size}"))).await;
         assert_eq!(response.status(), status, "{method} {size}");
     }
-    stage.send_feed(feed(&chunked)).await;
-    let response = fetch(stage.http(), request("GET", "/")).await;
+    fixture.send_feed(feed(&chunked)).await;
+    let response = fetch(fixture.http(), request("GET", "/")).await;
     // The body that arrived with the head is checked before anything is sent to the client.
     let is_refused = response.status() == StatusCode::INTERNAL_SERVER_ERROR;
     assert!(is_refused || response.into_body().collect().await.is_err());

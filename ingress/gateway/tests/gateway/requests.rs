@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 
 use crate::backend::{Task, feed, service};
 use crate::client::{fetch, get, http2, json_body, raw, read_until_close, request, tls};
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 #[tokio::test]
-async fn a_task_learns_who_asked_and_how() {
+async fn task_receives_forwarding_headers() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let seen = get(stage.http(), "/path?query").await;
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let seen = get(fixture.http(), "/path?query").await;
     assert_eq!(seen["path"], "/path?query");
     let headers = &seen["headers"];
     assert_eq!(headers["host"][0], "web.test");
@@ -31,21 +31,21 @@ async fn a_task_learns_who_asked_and_how() {
     assert_eq!(headers["x-forwarded-proto"][0], "http");
     assert_eq!(headers["x-forwarded-port"][0], "80");
 
-    let answer = http2(stage.https())
+    let response = http2(fixture.https())
         .await
         .send_request(secure("/"))
         .await
         .unwrap();
-    let seen = json_body(answer).await;
+    let seen = json_body(response).await;
     assert_eq!(seen["headers"]["x-forwarded-proto"][0], "https");
     assert_eq!(seen["headers"]["x-forwarded-port"][0], "443");
     assert_eq!(seen["headers"]["host"][0], "web.test");
 }
 
 #[tokio::test]
-async fn nobody_can_lie_about_the_origin_of_a_request() {
+async fn client_cannot_spoof_forwarding_headers() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let mut forged = request("GET", "/");
     for (name, value) in [
         ("x-forwarded-for", "10.0.0.1"),
@@ -60,7 +60,7 @@ async fn nobody_can_lie_about_the_origin_of_a_request() {
     ] {
         forged.headers_mut().insert(name, value.parse().unwrap());
     }
-    let seen = json_body(fetch(stage.http(), forged).await).await;
+    let seen = json_body(fetch(fixture.http(), forged).await).await;
     let headers = seen["headers"].as_object().unwrap();
     assert_eq!(headers["x-forwarded-for"], serde_json::json!(["127.0.0.1"]));
     assert_eq!(headers["x-real-ip"], serde_json::json!(["127.0.0.1"]));
@@ -78,14 +78,14 @@ async fn nobody_can_lie_about_the_origin_of_a_request() {
 }
 
 #[tokio::test]
-async fn a_trusted_proxy_in_front_is_believed() {
+async fn trusted_proxy_headers_are_accepted() {
     let task = Task::new("a").await;
     let mut feed = feed(&[&task]);
     feed.settings
         .insert("skep.gateway.trusted-ips".to_owned(), "127.0.0.0/8".to_owned());
     feed.settings
         .insert("skep.gateway.access-log".to_owned(), "json".to_owned());
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let mut passed = request("GET", "/");
     passed
         .headers_mut()
@@ -93,19 +93,19 @@ async fn a_trusted_proxy_in_front_is_believed() {
     passed
         .headers_mut()
         .insert("x-forwarded-proto", "https".parse().unwrap());
-    let seen = json_body(fetch(stage.http(), passed).await).await;
+    let seen = json_body(fetch(fixture.http(), passed).await).await;
     assert_eq!(
         seen["headers"]["x-forwarded-for"][0],
         "203.0.113.7, 127.0.0.9, 127.0.0.1"
     );
     assert_eq!(seen["headers"]["x-forwarded-proto"][0], "https");
-    assert_eq!(logged(&stage).await["client"], "203.0.113.7");
+    assert_eq!(logged(&fixture).await["client"], "203.0.113.7");
 }
 
-async fn logged(stage: &Stage) -> serde_json::Value {
+async fn logged(fixture: &Fixture) -> serde_json::Value {
     let mut line = None;
-    crate::stage::until(|| {
-        line = stage
+    crate::fixture::until(|| {
+        line = fixture
             .output()
             .lines()
             .find_map(|line| serde_json::from_str(line).ok());
@@ -116,23 +116,23 @@ async fn logged(stage: &Stage) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn the_access_log_names_what_happened() {
+async fn access_log_records_requests() {
     let task = Task::new("task-a").await;
     let mut feed = feed(&[&task]);
     feed.settings
         .insert("skep.gateway.access-log".to_owned(), "json".to_owned());
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let mut request = request("GET", "/status/418?a=b");
     request
         .headers_mut()
         .insert("user-agent", "a \"browser\"".parse().unwrap());
-    fetch(stage.http(), request)
+    fetch(fixture.http(), request)
         .await
         .into_body()
         .collect()
         .await
         .unwrap();
-    let line = logged(&stage).await;
+    let line = logged(&fixture).await;
     let expected = [
         ("client", "127.0.0.1"),
         ("method", "GET"),
@@ -153,12 +153,12 @@ async fn the_access_log_names_what_happened() {
 #[tokio::test]
 async fn one_connection_serves_many_requests() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let one = "POST /1 HTTP/1.1\r\nHost: web.test\r\nContent-Length: 3\r\n\r\nabc";
     let other = "GET /2 HTTP/1.1\r\nHost: web.test\r\n\r\n";
     let last = "GET /3 HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n";
     // One after the other.
-    let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+    let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
     for (request, path) in [(other, "/2"), (one, "/1"), (other, "/2")] {
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = vec![0; 64 * 1024];
@@ -172,20 +172,20 @@ async fn one_connection_serves_many_requests() {
     stream.write_all(last.as_bytes()).await.unwrap();
     assert!(read_until_close(&mut stream).await.contains("\"path\":\"/3\""));
     // Pipelined requests get their responses in order.
-    let answers = raw(stage.http(), &format!("{other}{other}{last}")).await;
-    let paths: Vec<&str> = answers
+    let responses = raw(fixture.http(), &format!("{other}{other}{last}")).await;
+    let paths: Vec<&str> = responses
         .matches("\"path\":\"/2\"")
-        .chain(answers.matches("\"path\":\"/3\""))
+        .chain(responses.matches("\"path\":\"/3\""))
         .collect();
-    assert_eq!(paths.len(), 3, "{answers}");
+    assert_eq!(paths.len(), 3, "{responses}");
 }
 
 /// A client that is still sending when the response comes must not lose it to a reset.
 #[tokio::test]
-async fn an_early_answer_to_a_large_upload_arrives() {
+async fn early_response_to_large_upload_is_delivered() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
     stream
         .write_all(b"POST / HTTP/1.1\r\nHost: nobody.test\r\nContent-Length: 800000\r\n\r\n")
         .await
@@ -202,9 +202,9 @@ async fn an_early_answer_to_a_large_upload_arrives() {
 }
 
 #[tokio::test]
-async fn answers_without_a_body_keep_the_connection_in_order() {
+async fn bodiless_responses_keep_connection_usable() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let requests = [
         "HEAD /bytes/100 HTTP/1.1",
         "HEAD /nowhere HTTP/1.1",
@@ -216,23 +216,23 @@ async fn answers_without_a_body_keep_the_connection_in_order() {
     let requests: String = requests
         .map(|line| format!("{line}\r\nHost: web.test\r\n\r\n"))
         .concat();
-    let answers = raw(stage.http(), &requests).await;
-    assert_eq!(answers.matches("HTTP/1.1 ").count(), 6, "{answers}");
+    let responses = raw(fixture.http(), &requests).await;
+    assert_eq!(responses.matches("HTTP/1.1 ").count(), 6, "{responses}");
     assert!(
-        answers.contains("content-length: 100") || answers.contains("Content-Length: 100"),
-        "{answers}"
+        responses.contains("content-length: 100") || responses.contains("Content-Length: 100"),
+        "{responses}"
     );
-    assert!(answers.contains("\"path\":\"/last\""), "{answers}");
+    assert!(responses.contains("\"path\":\"/last\""), "{responses}");
 }
 
 #[tokio::test]
 async fn large_bodies_pass_in_little_memory() {
     const SIZE: usize = 96 << 20;
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    get(stage.http(), "/").await;
+    let fixture = Fixture::new(feed(&[&task])).await;
+    get(fixture.http(), "/").await;
     let memory = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", stage.workers()[0])).unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{}/status", fixture.workers()[0])).unwrap();
         let line = status
             .lines()
             .find(|line| line.starts_with("VmHWM"))
@@ -242,7 +242,7 @@ async fn large_bodies_pass_in_little_memory() {
     };
     let before = memory();
 
-    let mut response = fetch(stage.http(), request("GET", &format!("/bytes/{SIZE}"))).await;
+    let mut response = fetch(fixture.http(), request("GET", &format!("/bytes/{SIZE}"))).await;
     let mut size = 0;
     while let Some(frame) = response.frame().await {
         size += frame.unwrap().data_ref().map_or(0, Bytes::len);
@@ -260,14 +260,14 @@ async fn large_bodies_pass_in_little_memory() {
         parts.poll_recv(context)
     }));
     let upload = Request::post("https://web.test/").body(body).unwrap();
-    let seen = json_body(http2(stage.https()).await.send_request(upload).await.unwrap()).await;
+    let seen = json_body(http2(fixture.https()).await.send_request(upload).await.unwrap()).await;
     assert_eq!(seen["size"], SIZE);
     let grown = memory() - before;
     assert!(grown < SIZE / 4, "{grown} bytes more for {SIZE}");
 }
 
 #[tokio::test]
-async fn events_are_not_kept_back() {
+async fn events_are_not_buffered() {
     let task = Task::new("a").await;
     // The same holds if responses are compressed.
     let labels = [
@@ -278,12 +278,12 @@ async fn events_are_not_kept_back() {
         services: vec![service(&[&task], &labels)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let mut request = request("GET", "/events");
     request
         .headers_mut()
         .insert("accept-encoding", "gzip".parse().unwrap());
-    let mut events = fetch(stage.http(), request).await;
+    let mut events = fetch(fixture.http(), request).await;
     for number in 0..3 {
         // The task sends the next one only now.
         let event = events.frame().await.unwrap().unwrap().into_data().unwrap();
@@ -293,7 +293,7 @@ async fn events_are_not_kept_back() {
 }
 
 #[tokio::test]
-async fn answers_are_compressed_if_the_router_wants_it() {
+async fn responses_are_compressed_if_configured() {
     let task = Task::new("a").await;
     let labels = [
         ("traefik.http.routers.web.middlewares", "small"),
@@ -303,13 +303,13 @@ async fn answers_are_compressed_if_the_router_wants_it() {
         services: vec![service(&[&task], &labels)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let compressed = async |path: &str| {
         let mut request = request("GET", path);
         request
             .headers_mut()
             .insert("accept-encoding", "gzip".parse().unwrap());
-        let response = fetch(stage.http(), request).await;
+        let response = fetch(fixture.http(), request).await;
         let is_compressed = response
             .headers()
             .get("content-encoding")
@@ -323,14 +323,14 @@ async fn answers_are_compressed_if_the_router_wants_it() {
     assert_eq!(
         compressed("/bytes/100000").await,
         (false, 100_000),
-        "of no kind that is worth it"
+        "the content type is not compressible"
     );
 }
 
 #[tokio::test]
 async fn a_websocket_passes_both_ways() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
+    let fixture = Fixture::new(feed(&[&task])).await;
     let mut upgrade = request("GET", "/echo");
     upgrade
         .headers_mut()
@@ -338,9 +338,9 @@ async fn a_websocket_passes_both_ways() {
     upgrade
         .headers_mut()
         .insert("upgrade", "websocket".parse().unwrap());
-    let answer = fetch(stage.http(), upgrade).await;
-    assert_eq!(answer.status(), StatusCode::SWITCHING_PROTOCOLS);
-    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
+    let response = fetch(fixture.http(), upgrade).await;
+    assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     for message in ["one", "another"] {
         stream.write_all(message.as_bytes()).await.unwrap();
         let mut echo = vec![0; message.len()];
@@ -352,8 +352,8 @@ async fn a_websocket_passes_both_ways() {
 #[tokio::test]
 async fn a_websocket_passes_over_tls_too() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let mut stream = tls(stage.https(), "web.test", &["http/1.1"]).await.unwrap();
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let mut stream = tls(fixture.https(), "web.test", &["http/1.1"]).await.unwrap();
     // The first message is sent before the response.
     let upgrade =
         "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nearly";
@@ -370,7 +370,7 @@ async fn a_websocket_passes_over_tls_too() {
 }
 
 #[tokio::test]
-async fn a_client_may_wait_for_permission_to_send() {
+async fn supports_expect_100_continue() {
     let task = Task::new("a").await;
     let modern = Task::new("b").await;
     let mut second = service(
@@ -391,9 +391,9 @@ async fn a_client_may_wait_for_permission_to_send() {
         services: vec![service(&[&task], &[]), second],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     for host in ["web.test", "other.test"] {
-        let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+        let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
         let head = format!(
             "POST / HTTP/1.1\r\nHost: {host}\r\nContent-Length: 4\r\nExpect: 100-continue\r\nConnection: close\r\n\r\n"
         );
@@ -417,7 +417,7 @@ async fn grpc_passes_with_its_trailers() {
         services: vec![service(&[&task], &label)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
+    let fixture = Fixture::new(feed).await;
     let (sender, mut parts) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
     let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
         parts.poll_recv(context)
@@ -425,18 +425,18 @@ async fn grpc_passes_with_its_trailers() {
     let call = Request::post("https://web.test/grpc")
         .header("te", "trailers")
         .header("content-type", "application/grpc");
-    let mut client = http2(stage.https()).await;
-    let mut answer = client.send_request(call.body(body).unwrap()).await.unwrap();
+    let mut client = http2(fixture.https()).await;
+    let mut response = client.send_request(call.body(body).unwrap()).await.unwrap();
     // Messages go back and forth while the request is still open.
     for message in ["one", "another"] {
         sender.send(Ok(Frame::data(Bytes::from(message)))).await.unwrap();
         assert_eq!(
-            answer.frame().await.unwrap().unwrap().into_data().unwrap(),
+            response.frame().await.unwrap().unwrap().into_data().unwrap(),
             message
         );
     }
     drop(sender);
-    let end = answer.frame().await.unwrap().unwrap().into_trailers().unwrap();
+    let end = response.frame().await.unwrap().unwrap().into_trailers().unwrap();
     assert_eq!(
         end,
         HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())])
@@ -446,8 +446,8 @@ async fn grpc_passes_with_its_trailers() {
 #[tokio::test]
 async fn http2_works_without_tls() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let stream = TokioIo::new(TcpStream::connect(stage.http()).await.unwrap());
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let stream = TokioIo::new(TcpStream::connect(fixture.http()).await.unwrap());
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut client, connection) = hyper::client::conn::http2::handshake(executor, stream)
         .await
@@ -470,8 +470,8 @@ async fn tasks_may_speak_https() {
         services: vec![service(&[&task], &label)],
         ..Feed::default()
     };
-    let stage = Stage::new(feed).await;
-    let seen = get(stage.http(), "/").await;
+    let fixture = Fixture::new(feed).await;
+    let seen = get(fixture.http(), "/").await;
     assert_eq!(seen["task"], "a");
     assert_eq!(seen["is_http2"], true);
 }

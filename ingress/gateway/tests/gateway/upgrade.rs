@@ -10,21 +10,21 @@ use tokio::net::TcpStream;
 
 use crate::backend::{Task, feed};
 use crate::client::{fetch, get, http2, json_body, read_until_close, request};
-use crate::stage::{Stage, until};
+use crate::fixture::{Fixture, until};
 
 #[tokio::test]
-async fn an_upgrade_costs_no_request_and_no_connection() {
+async fn upgrade_loses_no_request_or_connection() {
     let task = Task::new("a").await;
-    let mut stage = Stage::new(feed(&[&task])).await;
-    let old = stage.workers();
+    let mut fixture = Fixture::new(feed(&[&task])).await;
+    let old = fixture.workers();
     // The load: a long download, an idle keep-alive connection, and a steady stream of new clients.
-    let mut events = fetch(stage.http(), request("GET", "/events")).await;
+    let mut events = fetch(fixture.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
-    let mut waiting = TcpStream::connect(stage.http()).await.unwrap();
+    let mut waiting = TcpStream::connect(fixture.http()).await.unwrap();
     let again = b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";
     waiting.write_all(again).await.unwrap();
     assert!(waiting.read(&mut [0; 4096]).await.unwrap() > 0);
-    let address = stage.http();
+    let address = fixture.http();
     let is_over = Arc::new(AtomicBool::new(false));
     let until_over = is_over.clone();
     let clients = tokio::spawn(async move {
@@ -36,10 +36,10 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
         served
     });
 
-    stage.upgrade();
-    // The new worker gets the routes, and then the old one is told to exit.
-    stage.next_report().await;
-    until(|| stage.workers().len() == 2).await;
+    fixture.upgrade();
+    // The new worker gets the routes, and then the old one is signalled to exit.
+    fixture.next_report().await;
+    until(|| fixture.workers().len() == 2).await;
     let closed = get_closed(&mut waiting, again).await;
     assert!(closed.to_lowercase().contains("connection: close"), "{closed}");
     task.next.notify_one();
@@ -51,9 +51,9 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     assert!(clients.await.unwrap() > 0);
 
     drop(events);
-    until(|| stage.workers().len() == 1).await;
-    assert_ne!(stage.workers(), old);
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
+    until(|| fixture.workers().len() == 1).await;
+    assert_ne!(fixture.workers(), old);
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
 }
 
 /// Repeats a request on one connection, until the gateway closes it after a response.
@@ -72,46 +72,46 @@ async fn get_closed(stream: &mut TcpStream, request: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_broken_program_replaces_nothing() {
+async fn broken_program_does_not_replace_worker() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    let old = stage.workers();
-    let program = stage.folder.path().join("program");
+    let fixture = Fixture::new(feed(&[&task])).await;
+    let old = fixture.workers();
+    let program = fixture.dir.path().join("program");
     std::fs::remove_file(&program).unwrap();
     std::fs::copy("/bin/false", &program).unwrap();
     // The supervisor checks every second.
     tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
-    assert_eq!(stage.workers(), old);
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
+    assert_eq!(fixture.workers(), old);
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
 }
 
 #[tokio::test]
 async fn no_connection_is_refused_while_a_worker_starts_again() {
     let task = Task::new("a").await;
-    let mut stage = Stage::new(feed(&[&task])).await;
-    let old = stage.workers()[0];
+    let mut fixture = Fixture::new(feed(&[&task])).await;
+    let old = fixture.workers()[0];
     kill(old, Signal::SIGKILL).unwrap();
     // The response comes from the next worker, and the client does not notice.
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
-    assert_eq!(stage.next_report().await["applied"], true);
-    assert_ne!(stage.workers()[0], old);
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
+    assert_eq!(fixture.next_report().await["applied"], true);
+    assert_ne!(fixture.workers()[0], old);
 }
 
 #[tokio::test]
-async fn a_gateway_that_stops_finishes_what_it_has() {
+async fn shutdown_drains_requests() {
     let task = Task::new("a").await;
-    let mut stage = Stage::new(feed(&[&task])).await;
-    let mut events = fetch(stage.http(), request("GET", "/events")).await;
+    let mut fixture = Fixture::new(feed(&[&task])).await;
+    let mut events = fetch(fixture.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
-    let mut client = http2(stage.https()).await;
+    let mut client = http2(fixture.https()).await;
     let secure = || {
         http::Request::get("https://web.test/")
             .body(http_body_util::Full::<bytes::Bytes>::default())
             .unwrap()
     };
     json_body(client.send_request(secure()).await.unwrap()).await;
-    let address = stage.http();
-    let stop = tokio::spawn(async move { stage.stop().await });
+    let address = fixture.http();
+    let stop = tokio::spawn(async move { fixture.stop().await });
     // New connections are refused, and HTTP/2 clients are told to leave.
     while TcpStream::connect(address).await.is_ok() {}
     until(|| client.is_closed()).await;
@@ -125,9 +125,9 @@ async fn a_gateway_that_stops_finishes_what_it_has() {
 }
 
 #[tokio::test]
-async fn without_its_agent_the_gateway_goes_on() {
+async fn gateway_keeps_serving_without_agent() {
     let task = Task::new("a").await;
-    let stage = Stage::new(feed(&[&task])).await;
-    std::fs::remove_file(stage.folder.path().join("feed.sock")).unwrap();
-    assert_eq!(get(stage.http(), "/").await["task"], "a");
+    let fixture = Fixture::new(feed(&[&task])).await;
+    std::fs::remove_file(fixture.dir.path().join("feed.sock")).unwrap();
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
 }

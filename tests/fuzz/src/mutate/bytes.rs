@@ -3,7 +3,7 @@
 use super::source::Source;
 
 pub fn change(source: &mut Source<'_>, input: &mut Vec<u8>, donor: &[u8]) {
-    // Headers come first, and decide most.
+    // Headers come first and matter most.
     let reach = if source.one_in(2) {
         input.len().min(96)
     } else {
@@ -15,12 +15,12 @@ pub fn change(source: &mut Source<'_>, input: &mut Vec<u8>, donor: &[u8]) {
         0 => input.truncate(at),
         1 => drop(input.drain(at..end)),
         2 => {
-            let piece = input[at..end].repeat(source.repeats(end - at));
-            input.splice(at..end, piece);
+            let chunk = input[at..end].repeat(source.repeats(end - at));
+            input.splice(at..end, chunk);
         }
         3 => {
-            let piece = &donor[source.below(donor.len())..];
-            input.splice(at..at, piece.iter().copied().take(1 + source.below(64)));
+            let chunk = &donor[source.below(donor.len())..];
+            input.splice(at..at, chunk.iter().copied().take(1 + source.below(64)));
         }
         4 => overwrite(input, at, source.word().as_bytes()),
         // A packet of the same kind has the same field at this place.

@@ -102,8 +102,8 @@ fn change_array(source: &mut Source<'_>, items: &mut Vec<Value>) {
 }
 
 fn change_object(source: &mut Source<'_>, members: &mut Map<String, Value>, donor: Option<&Value>) {
-    let theirs = donor.and_then(Value::as_object).filter(|_| !source.one_in(3));
-    if let Some((key, value)) = theirs.and_then(|theirs| theirs.iter().nth(source.below(theirs.len()))) {
+    let donor_fields = donor.and_then(Value::as_object).filter(|_| !source.one_in(3));
+    if let Some((key, value)) = donor_fields.and_then(|map| map.iter().nth(source.below(map.len()))) {
         members.insert(key.clone(), value.clone());
         return;
     }

@@ -24,10 +24,10 @@ pub fn change(source: &mut Source<'_>, input: &mut Vec<u8>, donor: &[u8]) {
     let Some(mut fields) = parse(input) else {
         return bytes::change(source, input, donor);
     };
-    let theirs = parse(donor).unwrap_or_default();
+    let donor_fields = parse(donor).unwrap_or_default();
     let at = source.below(fields.len());
     match source.below(24) {
-        0 if !theirs.is_empty() => fields.insert(at, source.pick(&theirs).clone()),
+        0 if !donor_fields.is_empty() => fields.insert(at, source.pick(&donor_fields).clone()),
         _ if fields.is_empty() => fields.push(new_field(source)),
         1 => fields.push(new_field(source)),
         2 => drop(fields.remove(at)),
@@ -37,7 +37,7 @@ pub fn change(source: &mut Source<'_>, input: &mut Vec<u8>, donor: &[u8]) {
         }
         _ => {
             let field = &mut fields[at];
-            let similar = theirs.iter().find_map(|other| match &other.value {
+            let similar = donor_fields.iter().find_map(|other| match &other.value {
                 Value::Delimited(bytes) if other.tag == field.tag => Some(bytes.as_slice()),
                 _ => None,
             });

@@ -62,7 +62,7 @@ impl<'a> Source<'a> {
         AWKWARD[self.below(AWKWARD.len())]
     }
 
-    /// How often to repeat a piece of `bytes` bytes. The largest counts show deep recursion and quadratic
+    /// How often to repeat a chunk of `bytes` bytes. The largest counts show deep recursion and quadratic
     /// time.
     pub fn repeats(&mut self, bytes: usize) -> usize {
         let count = *self.pick(&[2, 2, 3, 3, 8, 17, 64, 65, 256, 1000, 30_000]);

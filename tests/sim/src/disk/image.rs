@@ -1,6 +1,6 @@
 //! Models a file system at one moment, and what a crash leaves of it. The model promises only what POSIX
 //! promises: a rename is atomic, a file's content is durable after an fsync of the file, and a name is
-//! durable after an fsync of its folder.
+//! durable after an fsync of its directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -11,9 +11,9 @@ use std::sync::Arc;
 use super::file::File;
 use crate::rng::SeededRng;
 
-/// The number of a file or folder.
+/// The number of a file or directory.
 pub(super) type Inode = u64;
-/// A folder and a name in it.
+/// A directory and a name in it.
 pub(super) type Name = (Inode, OsString);
 /// Names that are set or removed together.
 type Change = Vec<(Name, Option<Inode>)>;
@@ -44,7 +44,7 @@ impl Crash {
 /// A file system at one moment. The default is empty. Copies are cheap.
 #[derive(Clone, Default)]
 pub struct Image {
-    /// An inode that is not listed here is a folder.
+    /// An inode that is not listed here is a directory.
     files: BTreeMap<Inode, Arc<File>>,
     names: Arc<Names>,
     last_inode: Inode,
@@ -100,19 +100,19 @@ impl Image {
 
     /// Paths are relative to the root of this file system.
     pub(super) fn find(&self, path: &Path) -> io::Result<Inode> {
-        path.iter().try_fold(ROOT, |folder, name| {
-            let found = self.names.cached.get(&(folder, name.to_owned()));
+        path.iter().try_fold(ROOT, |dir, name| {
+            let found = self.names.cached.get(&(dir, name.to_owned()));
             found.copied().ok_or_else(|| ErrorKind::NotFound.into())
         })
     }
 
-    /// Fails if the folder of `path` is missing.
+    /// Fails if the directory of `path` is missing.
     pub(super) fn name(&self, path: &Path) -> io::Result<Name> {
-        let (folder, name) = path
+        let (dir, name) = path
             .parent()
             .zip(path.file_name())
             .ok_or(ErrorKind::InvalidInput)?;
-        Ok((self.find(folder)?, name.to_owned()))
+        Ok((self.find(dir)?, name.to_owned()))
     }
 
     pub(super) fn entries(&self, dir: Inode) -> Vec<OsString> {
@@ -130,7 +130,7 @@ impl Image {
         ))
     }
 
-    pub(super) fn create_folder(&mut self, path: &Path) -> io::Result<Inode> {
+    pub(super) fn create_dir(&mut self, path: &Path) -> io::Result<Inode> {
         if self.find(path).is_ok() {
             return Err(ErrorKind::AlreadyExists.into());
         }
@@ -141,7 +141,7 @@ impl Image {
     }
 
     pub(super) fn create_file(&mut self, path: &Path) -> io::Result<Inode> {
-        let inode = self.create_folder(path)?;
+        let inode = self.create_dir(path)?;
         self.files.insert(inode, Arc::default());
         Ok(inode)
     }
@@ -152,8 +152,9 @@ impl Image {
         names.unsynced.push(change);
     }
 
-    /// Also stores earlier changes in other folders, if a rename into or out of this folder builds on them.
-    pub(super) fn sync_folder(&mut self, dir: Inode) {
+    /// Also stores earlier changes in other directories, if a rename into or out of this directory builds on
+    /// them.
+    pub(super) fn sync_dir(&mut self, dir: Inode) {
         let names = Arc::make_mut(&mut self.names);
         let mut needed = BTreeSet::new();
         let mut stored = Vec::new();

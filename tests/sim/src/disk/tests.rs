@@ -44,7 +44,7 @@ fn unsynced_writes_are_dropped_reordered_or_torn() {
 }
 
 #[test]
-fn a_name_is_durable_only_after_its_folder_is_synced() {
+fn name_is_durable_only_after_directory_sync() {
     let sim = SimDisk::new(Image::default());
     let path = sim.root().join("file");
     sim.create(&path, b"new", true).unwrap();
@@ -57,7 +57,7 @@ fn a_name_is_durable_only_after_its_folder_is_synced() {
 }
 
 #[test]
-fn no_later_fsync_writes_what_a_failed_fsync_left_in_the_cache() {
+fn failed_fsync_is_not_repaired_by_later_fsync() {
     let sim = SimDisk::new(Image::default());
     let file = synced_file(&sim);
     sim.fail(Fault {
@@ -73,7 +73,7 @@ fn no_later_fsync_writes_what_a_failed_fsync_left_in_the_cache() {
 }
 
 #[test]
-fn a_replacement_that_fails_leaves_no_draft_on_the_full_disk() {
+fn failed_replace_leaves_no_temp_file_on_full_disk() {
     for after in 0..3 {
         let sim = SimDisk::new(Image::default());
         let path = sim.root().join("file");

@@ -16,7 +16,7 @@ pub fn awake(arguments: &Arguments<'_>) -> Result<(), String> {
     }
 }
 
-/// Pins this process to the CPU that `--cpu` names. Where the scheduler puts two programs affects the figures
+/// Pins this process to the CPU that `--cpu` names. Where the scheduler puts two programs affects the metrics
 /// more than their network.
 pub fn pin(arguments: &Arguments<'_>) -> Result<(), String> {
     let Some(text) = arguments.value("--cpu") else {

@@ -16,13 +16,13 @@ struct DnsClient {
     question: Vec<u8>,
     next: u16,
     /// The send time of each query in flight, by its id.
-    asked: Vec<Option<Instant>>,
+    sent_at: Vec<Option<Instant>>,
 }
 
 impl DnsClient {
     fn send_query(&mut self) -> std::io::Result<()> {
         self.question[..2].copy_from_slice(&self.next.to_be_bytes());
-        self.asked[usize::from(self.next)] = Some(Instant::now());
+        self.sent_at[usize::from(self.next)] = Some(Instant::now());
         self.next = self.next.wrapping_add(1);
         self.socket.send(&self.question).map(drop)
     }
@@ -38,25 +38,25 @@ fn run_queries(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome>
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(options.address)?;
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
-    let mut asker = DnsClient {
+    let mut client = DnsClient {
         socket,
         question,
         next: 0,
-        asked: vec![None; 1 << 16],
+        sent_at: vec![None; 1 << 16],
     };
     let mut outcome = Outcome::default();
     let mut response = [0; 2048];
-    let begin = Instant::now();
-    let mut now = begin;
+    let start = Instant::now();
+    let mut now = start;
     for _ in 0..options.flows.max(1) {
-        asker.send_query()?;
+        client.send_query()?;
     }
-    while now - begin < options.length {
-        match asker.socket.recv(&mut response) {
+    while now - start < options.length {
+        match client.socket.recv(&mut response) {
             Ok(length) => {
                 now = Instant::now();
                 let number = usize::from(u16::from_be_bytes([response[0], response[1]]));
-                let Some(asked) = asker.asked[number].take() else {
+                let Some(sent_at) = client.sent_at[number].take() else {
                     // This query has already timed out.
                     continue;
                 };
@@ -64,24 +64,24 @@ fn run_queries(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome>
                 if length < 12 || response[3] & 15 != 0 {
                     outcome.failed += 1;
                 } else {
-                    outcome.times.push(now - asked);
+                    outcome.times.push(now - sent_at);
                 }
-                asker.send_query()?;
+                client.send_query()?;
             }
             Err(error) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&error.kind()) => {
                 now = Instant::now();
-                for open in asker.asked.iter_mut().filter(|asked| asked.is_some()) {
+                for open in client.sent_at.iter_mut().filter(|sent_at| sent_at.is_some()) {
                     *open = None;
                     outcome.failed += 1;
                 }
                 for _ in 0..options.flows.max(1) {
-                    asker.send_query()?;
+                    client.send_query()?;
                 }
             }
             Err(error) => return Err(error),
         }
     }
     outcome.count = outcome.times.len() as u64;
-    outcome.elapsed = now - begin;
+    outcome.elapsed = now - start;
     Ok(outcome)
 }

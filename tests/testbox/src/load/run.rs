@@ -10,7 +10,7 @@ pub struct Options {
     pub length: Duration,
 }
 
-/// What a run has counted.
+/// The counters of a run.
 #[derive(Default)]
 pub struct Outcome {
     pub elapsed: Duration,

@@ -22,7 +22,7 @@ pub const MESSAGE_SIZE: usize = 64;
 pub const REQUESTS: u8 = b'r';
 /// This mode sends one response.
 pub const CONNECTS: u8 = b'c';
-/// In this mode, the client sends a stream and is told how much arrived.
+/// In this mode, the client sends a stream and the server reports how much arrived.
 pub const STREAM: u8 = b's';
 /// This mode reports the CPU time and the counts so far.
 const REPORT: u8 = b'u';
@@ -181,7 +181,7 @@ pub fn first_word(message: &[u8; MESSAGE_SIZE]) -> u64 {
         .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// What a target has done so far.
+/// A target's counters so far.
 pub struct Report {
     pub cpu: Duration,
     pub datagrams: u64,

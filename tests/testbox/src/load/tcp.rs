@@ -34,7 +34,7 @@ fn in_parallel(
 }
 
 /// Connects and sends the first message.
-fn begin(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
+fn open_connection(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     let mut connection = open(options.address)?;
     connection.set_nodelay(true)?;
     connection.write_all(&[kind; MESSAGE_SIZE])?;
@@ -48,11 +48,11 @@ const CONGESTION_CONTROL: &str = "cubic";
 /// Sends as many bytes as possible.
 pub fn stream(options: &Options) -> Result<Outcome, String> {
     in_parallel(options, |options| {
-        let mut connection = begin(options, STREAM)?;
+        let mut connection = open_connection(options, STREAM)?;
         setsockopt(&connection, TcpCongestion, &OsString::from(CONGESTION_CONTROL))?;
         let bytes = vec![0; 256 * 1024];
-        let begin = Instant::now();
-        while begin.elapsed() < options.length {
+        let start = Instant::now();
+        while start.elapsed() < options.length {
             connection.write_all(&bytes)?;
         }
         connection.shutdown(Shutdown::Write)?;
@@ -60,7 +60,7 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
         let mut taken = [0; MESSAGE_SIZE];
         connection.read_exact(&mut taken)?;
         Ok(Outcome {
-            elapsed: begin.elapsed(),
+            elapsed: start.elapsed(),
             count: 1,
             bytes: first_word(&taken),
             ..Outcome::default()
@@ -71,13 +71,13 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
 /// Sends requests one after the other on one connection.
 pub fn requests(options: &Options) -> Result<Outcome, String> {
     in_parallel(options, |options| {
-        let mut connection = begin(options, REQUESTS)?;
+        let mut connection = open_connection(options, REQUESTS)?;
         let mut message = [0; MESSAGE_SIZE];
         connection.read_exact(&mut message)?;
         let mut outcome = Outcome::default();
-        let begin = Instant::now();
-        let mut last = begin;
-        while last - begin < options.length {
+        let start = Instant::now();
+        let mut last = start;
+        while last - start < options.length {
             connection.write_all(&message)?;
             connection.read_exact(&mut message)?;
             let now = Instant::now();
@@ -85,7 +85,7 @@ pub fn requests(options: &Options) -> Result<Outcome, String> {
             last = now;
         }
         outcome.count = outcome.times.len() as u64;
-        outcome.elapsed = last - begin;
+        outcome.elapsed = last - start;
         Ok(outcome)
     })
 }
@@ -94,10 +94,10 @@ pub fn requests(options: &Options) -> Result<Outcome, String> {
 pub fn connects(options: &Options) -> Result<Outcome, String> {
     in_parallel(options, |options| {
         let mut outcome = Outcome::default();
-        let begin = Instant::now();
-        let mut last = begin;
+        let start = Instant::now();
+        let mut last = start;
         let mut failures = 0;
-        while last - begin < options.length {
+        while last - start < options.length {
             let result = exchange(options.address, CONNECTS);
             let now = Instant::now();
             match result {
@@ -116,7 +116,7 @@ pub fn connects(options: &Options) -> Result<Outcome, String> {
             last = now;
         }
         outcome.count = outcome.times.len() as u64;
-        outcome.elapsed = last - begin;
+        outcome.elapsed = last - start;
         Ok(outcome)
     })
 }

@@ -22,11 +22,11 @@ pub fn flood(options: &Options) -> Result<Outcome, String> {
         .and_then(|socket| socket.connect(to).map(|()| socket))
         .map_err(|error| format!("UDP to {to}: {error}"))?;
     let before = target::fetch_report(options.address)?.datagrams;
-    let begin = Instant::now();
-    while begin.elapsed() < options.length {
+    let start = Instant::now();
+    while start.elapsed() < options.length {
         send(&socket).map_err(|error| format!("send to {to}: {error}"))?;
     }
-    let elapsed = begin.elapsed();
+    let elapsed = start.elapsed();
     std::thread::sleep(SETTLE_TIME);
     Ok(Outcome {
         elapsed,

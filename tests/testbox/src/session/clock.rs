@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_steps_count_and_a_stall_does_not() {
+    fn clock_excludes_stalls() {
         let ms = Duration::from_millis;
         let mut clock = Clock::new(ms(100));
-        let begin = clock.last_reading;
-        assert_eq!(clock.read(begin + ms(60)), begin + ms(60));
-        assert_eq!(clock.read(begin + ms(160)), begin + ms(160));
-        assert_eq!(clock.read(begin + ms(10_160)), begin + ms(260));
-        assert_eq!(clock.read(begin + ms(10_170)), begin + ms(270));
+        let start = clock.last_reading;
+        assert_eq!(clock.read(start + ms(60)), start + ms(60));
+        assert_eq!(clock.read(start + ms(160)), start + ms(160));
+        assert_eq!(clock.read(start + ms(10_160)), start + ms(260));
+        assert_eq!(clock.read(start + ms(10_170)), start + ms(270));
         assert_eq!(clock.stalled(), ms(9_900));
     }
 }

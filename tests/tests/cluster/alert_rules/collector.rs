@@ -52,10 +52,11 @@ fn shorten_durations(rules: &str) -> Result<String> {
         text.push('\n');
     }
     let now = "skep_node_certificate_expiry_timestamp_seconds - time()";
-    let begin = "skep_node_certificate_start_timestamp_seconds";
-    let hastened =
-        format!("skep_node_certificate_expiry_timestamp_seconds - {begin} - 60 * (time() - {begin})");
-    for (from, to) in [("6 * 3600", "6 * 60"), (now, &hastened)] {
+    let start_metric = "skep_node_certificate_start_timestamp_seconds";
+    let shortened = format!(
+        "skep_node_certificate_expiry_timestamp_seconds - {start_metric} - 60 * (time() - {start_metric})"
+    );
+    for (from, to) in [("6 * 3600", "6 * 60"), (now, &shortened)] {
         ensure!(text.matches(from).count() == 1, "not one {from} in the rules");
         text = text.replace(from, to);
     }
@@ -129,19 +130,19 @@ impl AlertCollector<'_> {
     /// Waits until all these alerts have fired, and the webhook has received these texts.
     pub fn wait_for_alerts(&self, alerts: &[&str], texts: &[&str]) -> Result<()> {
         let mut left: BTreeSet<&str> = alerts.iter().chain(texts).copied().collect();
-        let begin = std::time::Instant::now();
+        let start = std::time::Instant::now();
         until("all alerts", DEFAULT_TIMEOUT, || {
             let fired = self.alerts(FIRED)?;
-            let told = self.notifications();
-            let has_come = |wanted: &str| {
-                let mut told = told.values().flatten();
+            let received = self.notifications();
+            let has_fired = |wanted: &str| {
+                let mut received = received.values().flatten();
                 fired.contains(wanted)
-                    || told.any(|said| said.state == "firing" && said.text.starts_with(wanted))
+                    || received.any(|sent| sent.state == "firing" && sent.text.starts_with(wanted))
             };
             left.retain(|wanted| {
-                let is_new = has_come(wanted);
+                let is_new = has_fired(wanted);
                 if is_new {
-                    println!("    after {:.1?}: {wanted}", begin.elapsed());
+                    println!("    after {:.1?}: {wanted}", start.elapsed());
                 }
                 !is_new
             });
@@ -153,18 +154,18 @@ impl AlertCollector<'_> {
 
     /// Returns the webhook's notifications for each fault, by fault id.
     fn notifications(&self) -> BTreeMap<String, Vec<Notification>> {
-        let mut told: BTreeMap<String, Vec<Notification>> = BTreeMap::new();
+        let mut received: BTreeMap<String, Vec<Notification>> = BTreeMap::new();
         for message in self.webhook.received() {
             for alert in message["alerts"].as_array().into_iter().flatten() {
                 let word = |field: &str| alert[field].as_str().unwrap_or_default().to_string();
-                told.entry(word("id")).or_default().push(Notification {
+                received.entry(word("id")).or_default().push(Notification {
                     state: word("state"),
                     severity: word("severity"),
                     text: word("text"),
                 });
             }
         }
-        told
+        received
     }
 
     /// Waits until no alert fires, and each fault was reported once at its start and once at its end.
@@ -172,18 +173,18 @@ impl AlertCollector<'_> {
         let (_, took) = until("the end of all alerts", DEFAULT_TIMEOUT, || {
             let alerts = self.alerts("ALERTS{alertstate=\"firing\"}")?;
             ensure!(alerts.is_empty(), "still firing: {alerts:?}");
-            for (id, said) in self.notifications() {
-                let ends = said.iter().filter(|said| said.state == "resolved").count();
+            for (id, sent) in self.notifications() {
+                let ends = sent.iter().filter(|sent| sent.state == "resolved").count();
                 ensure!(
-                    ends == 1 && said.last().is_some_and(|last| last.state == "resolved"),
-                    "{id}: {said:?}"
+                    ends == 1 && sent.last().is_some_and(|last| last.state == "resolved"),
+                    "{id}: {sent:?}"
                 );
                 // A fault is reported again if it gets worse, or if the leader dies right after sending.
                 // `alerts.rs` tests that nothing else is reported twice.
-                let severities: BTreeSet<&str> = said.iter().map(|said| said.severity.as_str()).collect();
+                let severities: BTreeSet<&str> = sent.iter().map(|sent| sent.severity.as_str()).collect();
                 ensure!(
-                    said.len() <= severities.len() + 2,
-                    "{id} was told too often: {said:?}"
+                    sent.len() <= severities.len() + 2,
+                    "{id} was sent too often: {sent:?}"
                 );
             }
             Ok(Some(()))

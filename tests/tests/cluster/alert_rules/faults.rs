@@ -139,7 +139,7 @@ pub fn bad_services(first: &Node) -> Result<()> {
 }
 
 /// Sends 50 packets per second that the node drops, until the result is dropped.
-pub fn packets_for_nobody(cluster: &Cluster, to: &Node) -> Result<Background> {
+pub fn send_dropped_packets(cluster: &Cluster, to: &Node) -> Result<Background> {
     let send = format!(
         "import socket, time\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\nwhile True:\n  s.sendto(b'x', ('{}', {PORT}))\n  \
          time.sleep(0.02)",

@@ -11,7 +11,7 @@ use crate::DEFAULT_TIMEOUT;
 pub const TESTS: &[Test<Cloud>] = &[("cloud_bgp_route_follows_the_node", route_follows_the_node)];
 
 const ANYCAST: &str = "192.0.2.179";
-/// Takes a folder, a name and the configuration.
+/// Takes a directory, a name and the configuration.
 const BIRD: &str = "cd $0; echo \"$2\" >$1.conf; exec bird -f -c $1.conf -s $1.sock";
 
 fn config(kernel: &str, local: u8, neighbor: u8, channel: &str) -> String {
@@ -31,8 +31,8 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
     let manager = cloud.cluster.node(1);
     let node = cloud.cluster.node(2);
     let router = &cloud.cluster.client;
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().to_string_lossy();
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().to_string_lossy();
     let export = format!("import none; export where net = {ANYCAST}/32;");
     let on_node = config(
         "kernel table 7946; learn; ipv4 { import all; export none; };",
@@ -41,7 +41,7 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
         &export,
     );
     let on_router = config("ipv4 { export all; };", 250, 2, "import all; export none;");
-    let _birds = [
+    let _daemons = [
         node.start_program(&["sh", "-ec", BIRD, &path, "node", &on_node])?,
         router.start_program(&["sh", "-ec", BIRD, &path, "router", &on_router])?,
     ];
@@ -69,11 +69,14 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
     ensure!(table.contains(ANYCAST), "the route ended with the agent");
 
     // The nodes lose each other, but the BGP session stays up.
-    for is_parted in [true, false] {
+    for is_partitioned in [true, false] {
         for node in &cloud.cluster.nodes {
-            node.set_isolated(is_parted)?;
+            node.set_isolated(is_partitioned)?;
         }
-        wait_for(&format!("the route with is_parted={is_parted}"), !is_parted)?;
+        wait_for(
+            &format!("the route with is_partitioned={is_partitioned}"),
+            !is_partitioned,
+        )?;
     }
     swarm::wait_for_nodes(manager, 3, DEFAULT_TIMEOUT).map(drop)
 }

@@ -1,4 +1,4 @@
-//! Tests `docker network create` with drivers of plugins, before and after `swarm init`. The answers must
+//! Tests `docker network create` with drivers of plugins, before and after `swarm init`. The responses must
 //! match Docker 20.10.
 
 use anyhow::{Result, ensure};

@@ -2,7 +2,7 @@
 //! each restore, every database passes its own check and has each commit that it confirmed before the backup
 //! began.
 //!
-//! CI uses a folder as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test
+//! CI uses a directory as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test
 //! uses its S3 server, kills processes in the middle of a freeze and of a restore, and loses a node. That
 //! test leaves the cluster with two nodes.
 
@@ -37,9 +37,9 @@ pub fn refusal(node: &Node, words: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn wait_for_text(words: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
+pub fn wait_for_text(words: &str, query: impl Fn() -> Result<String>) -> Result<()> {
     let found = wait::every(POLL_INTERVAL, words, BACKUP_TIMEOUT, || {
-        let output = ask()?;
+        let output = query()?;
         ensure!(output.contains(words), "{output}");
         Ok(Some(()))
     });
@@ -62,19 +62,19 @@ fn save_password(fixture: &Fixture, output: &str) -> Result<String> {
     Ok(file)
 }
 
-pub fn in_a_folder(site: &Fixture) -> Result<()> {
-    let (home, other) = site.source_and_target()?;
-    let repository = site.shared("repository");
-    let away = site.shared("away");
-    let before = site.confirmed()?;
-    let password = save_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
+pub fn in_directory(fixture: &Fixture) -> Result<()> {
+    let (primary, other) = fixture.source_and_target()?;
+    let repository = fixture.shared("repository");
+    let away = fixture.shared("away");
+    let before = fixture.confirmed()?;
+    let password = save_password(fixture, &skep(other, &format!("volume repository {repository}"))?)?;
     let result = (|| {
-        wait_for_text("skep volume password", || status(home))?;
-        skep(home, &format!("volume password --password-file {password}"))?;
+        wait_for_text("skep volume password", || status(primary))?;
+        skep(primary, &format!("volume password --password-file {password}"))?;
         wait_for_text("frozen for", || skep(other, "volume jobs"))?;
         let listed = skep(other, "volume ls")?;
         ensure!(listed.matches(" ago").count() == DATABASES.len(), "{listed}");
-        ensure!(!status(home)?.contains("backup"), "{}", status(home)?);
+        ensure!(!status(primary)?.contains("backup"), "{}", status(primary)?);
 
         let restic = format!(
             "restic --no-cache --repo {repository} --password-file {password} dump latest /volumes/counter/dump"
@@ -88,7 +88,7 @@ pub fn in_a_folder(site: &Fixture) -> Result<()> {
             restored.matches(".replaced-").count() == DATABASES.len(),
             "{restored}"
         );
-        site.check_went_back_to(&before, home)?;
+        fixture.check_rolled_back_to(&before, primary)?;
 
         // While the repository is away, the service goes on, but does not start on empty volumes.
         fs::rename(&repository, &away)?;
@@ -102,7 +102,8 @@ pub fn in_a_folder(site: &Fixture) -> Result<()> {
             "the removal of the volumes",
             BACKUP_TIMEOUT,
             || {
-                home.engine(&[&["volume", "rm", "--force"], &DATABASES[..]].concat())?
+                primary
+                    .engine(&[&["volume", "rm", "--force"], &DATABASES[..]].concat())?
                     .ok()
                     .map(Some)
             },
@@ -112,15 +113,15 @@ pub fn in_a_folder(site: &Fixture) -> Result<()> {
             other.docker_ok(&["service", "ps", "--no-trunc", "db"])
         })?;
         fs::rename(&away, &repository)?;
-        site.check_went_back_to(&before, home)?;
+        fixture.check_rolled_back_to(&before, primary)?;
         wait_for_text("volume postgres was restored", || status(other))?;
         skep(
             other,
-            &format!("volume choose postgres node:{} --yes", home.name()),
+            &format!("volume choose postgres node:{} --yes", primary.name()),
         )?;
-        site.check_leftovers(home)?;
+        fixture.check_leftovers(primary)?;
         anonymous_volume_is_reported(other)?;
-        replace_lost(site, other, &repository)
+        replace_lost(fixture, other, &repository)
     })();
     result.and(skep(other, "volume repository off").map(drop))
 }
@@ -167,15 +168,15 @@ fn replace_lost(fixture: &Fixture, node: &Node, repository: &str) -> Result<()> 
 }
 
 pub fn in_s3(fixture: &Fixture) -> Result<()> {
-    let (home, server) = fixture.source_and_target()?;
-    let folder = fixture.shared("s3");
+    let (primary, server) = fixture.source_and_target()?;
+    let dir = fixture.shared("s3");
     let weed = std::env::var("SKEP_WEED")?;
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&dir)?;
     let keys = json!([{"accessKey": "admin", "secretKey": S3_SECRET}]);
     let config = json!({"identities": [{"name": "admin", "credentials": keys, "actions": ["Admin"]}]});
-    fs::write(format!("{folder}/s3.json"), config.to_string())?;
+    fs::write(format!("{dir}/s3.json"), config.to_string())?;
     let start = format!(
-        "cd {folder}; exec {weed} mini -dir=. -ip=127.0.0.1 -s3.config=s3.json -webdav=false -admin.ui=false >log 2>&1"
+        "cd {dir}; exec {weed} mini -dir=. -ip=127.0.0.1 -s3.config=s3.json -webdav=false -admin.ui=false >log 2>&1"
     );
     let _server = server.start_program(&["sh", "-c", &start])?;
     let endpoint = format!("http://{}:8333", server.address());
@@ -217,7 +218,7 @@ pub fn in_s3(fixture: &Fixture) -> Result<()> {
     save_password(fixture, &set_repository(S3_SECRET)?.ok()?)?;
     let password = save_password(fixture, &skep(server, "volume password --new")?)?;
     skep(server, &format!("volume password --password-file {password}"))?;
-    kill_during_freeze(fixture, home, server)?;
+    kill_during_freeze(fixture, primary, server)?;
     println!("    {}", skep(server, "volume prune")?);
 
     let rule = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::swarm/*"});
@@ -240,28 +241,28 @@ pub fn in_s3(fixture: &Fixture) -> Result<()> {
     fs::write(fixture.shared("hold"), "")?;
     skep(server, "volume restore postgres --yes --detach")?;
     wait_for_text("swapping", || skep(server, "volume jobs"))?;
-    home.stop_agent(Signal::SIGKILL)?;
+    primary.stop_agent(Signal::SIGKILL)?;
     fs::remove_file(fixture.shared("hold"))?;
-    home.start_agent()?;
-    fixture.check_went_back_to(&before, home)?;
-    fixture.check_leftovers(home)?;
+    primary.start_agent()?;
+    fixture.check_rolled_back_to(&before, primary)?;
+    fixture.check_leftovers(primary)?;
     let search = format!(
         "grep -rl {S3_SECRET} /var/lib/skep /run/skep {}",
-        home.log("agent").parent().context("no logs")?.display()
+        primary.log("agent").parent().context("no logs")?.display()
     );
-    let found = home.exec(&["sh", "-c", &search])?.stdout;
+    let found = primary.exec(&["sh", "-c", &search])?.stdout;
     ensure!(found.is_empty(), "the secret is in {found}");
 
-    swarm::demote(server, home, BACKUP_TIMEOUT)?;
-    home.kill()?;
-    server.docker_ok(&["node", "rm", "--force", home.name()])?;
+    swarm::demote(server, primary, BACKUP_TIMEOUT)?;
+    primary.kill()?;
+    server.docker_ok(&["node", "rm", "--force", primary.name()])?;
     fixture
-        .check_went_back_to(&before, fixture.task_node()?)
+        .check_rolled_back_to(&before, fixture.task_node()?)
         .map(drop)
 }
 
 /// Kills the agent, the guard, and then both, while the task is frozen. The task goes on each time.
-fn kill_during_freeze(fixture: &Fixture, home: &Node, other: &Node) -> Result<()> {
+fn kill_during_freeze(fixture: &Fixture, primary: &Node, other: &Node) -> Result<()> {
     for (kills_agent, kills_guard) in [(true, false), (false, true), (true, true)] {
         let agent = if kills_agent {
             "$(ps -o ppid= -p $guard)"
@@ -275,15 +276,15 @@ fn kill_during_freeze(fixture: &Fixture, home: &Node, other: &Node) -> Result<()
             if kills_guard { "$guard" } else { "" }
         );
         skep(other, "volume backup postgres --detach")?;
-        home.exec(&["sh", "-ec", &script])?.ok()?;
+        primary.exec(&["sh", "-ec", &script])?.ok()?;
         if kills_agent {
             let before = fixture.confirmed()?;
             wait::every(POLL_INTERVAL, "commits without the agent", BACKUP_TIMEOUT, || {
                 Ok((kills_guard || fixture.confirmed()?[3] > before[3] + 1).then_some(()))
             })?;
-            home.start_agent()?;
+            primary.start_agent()?;
         }
-        fixture.check_service(home)?;
+        fixture.check_service(primary)?;
         wait::every(POLL_INTERVAL, "the end of the backup", BACKUP_TIMEOUT, || {
             let jobs: Vec<Value> = serde_json::from_str(&skep(other, "volume jobs -o json")?)?;
             Ok(jobs.iter().all(|job| job["is_open"] == false).then_some(()))

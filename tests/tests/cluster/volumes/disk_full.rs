@@ -62,7 +62,7 @@ fn full_disks() -> Result<()> {
     println!("{}", skep(standby, "volume replication")?);
     sh(standby, "rm /var/lib/docker/skep-copies/fill")?;
     let second = wait_for_change(standby, first.max(changed_at(standby)?))
-        .context("the standby node has room again")?;
+        .context("the standby node has disk space again")?;
 
     ensure!(source.fill_disk()?, "the source's disk is not full");
     wait_for_text("is full", || {

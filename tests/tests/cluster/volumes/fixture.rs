@@ -1,7 +1,7 @@
 //! Three managers with the service `db`, which has one volume for each database. Holds a move at a step, and
 //! checks the data.
 //!
-//! All nodes share the folder `witness`, where the service notes each commit that a database has confirmed
+//! All nodes share the directory `witness`, where the service notes each commit that a database has confirmed
 //! (see `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a
 //! number appears twice in that list if a commit was lost, if a task started without its data, or if two
 //! tasks ran at once.
@@ -34,7 +34,7 @@ pub enum Step {
     Accepted,
     /// A part of the first pass has arrived.
     Copying,
-    /// The task has been told to stop, and still writes.
+    /// The task has been signalled to stop, and still writes.
     Stopping,
     /// The task has ended, and the last pass has not arrived.
     Sending,
@@ -161,7 +161,7 @@ impl Fixture {
 
     /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until
     /// [`Fixture::release`].
-    pub fn begin(&self, target: &Node, step: Step) -> Result<()> {
+    pub fn start_move(&self, target: &Node, step: Step) -> Result<()> {
         match step {
             Step::Accepted | Step::Copying => drop_packets(target, "quota over 4 mbytes")?,
             Step::Stopping | Step::Sending => fs::write(self.witness.join("hold"), "")?,
@@ -225,10 +225,10 @@ impl Fixture {
 
     /// Checks that the service commits on this node, that each database passes its own check, and that no
     /// commit is lost.
-    pub fn check_service(&self, home: &Node) -> Result<()> {
+    pub fn check_service(&self, primary: &Node) -> Result<()> {
         let commits = wait::every(POLL_INTERVAL, "new commits", TIMEOUT, || {
             let task = self.task()?;
-            ensure!(task.node == home.number(), "the task is on node{}", task.node);
+            ensure!(task.node == primary.number(), "the task is on node{}", task.node);
             let before = self.last_confirmed("counter")?;
             wait::until("a commit", 10 * POLL_INTERVAL, || {
                 Ok((self.last_confirmed("counter")? > before).then_some(()))
@@ -239,7 +239,7 @@ impl Fixture {
         let confirmed = self.confirmed()?;
         // No command can begin during a freeze.
         let (report, _) = wait::every(POLL_INTERVAL, "a check between two freezes", TIMEOUT, || {
-            let output = home.engine(&["exec", &task.id, "databases", "check"])?;
+            let output = primary.engine(&["exec", &task.id, "databases", "check"])?;
             Ok((!output.to_string().contains("paused container")).then_some(output))
         })?;
         let report = report.ok()?;
@@ -273,22 +273,22 @@ impl Fixture {
     /// Waits until the databases go on from older data, and checks that this data has the commits up to
     /// `kept`. Then forgets the commits that the restore has taken back. Returns the number of each
     /// database's first commit on the older data.
-    pub fn check_went_back_to(&self, kept: &[u64], home: &Node) -> Result<Vec<u64>> {
+    pub fn check_rolled_back_to(&self, kept: &[u64], primary: &Node) -> Result<Vec<u64>> {
         let firsts = self.wait_for_older_data(kept)?;
-        self.check_service(home).map(|()| firsts)
+        self.check_service(primary).map(|()| firsts)
     }
 
-    /// The first part of [`Fixture::check_went_back_to`]. Fails if two tasks have committed by turns.
+    /// The first part of [`Fixture::check_rolled_back_to`]. Fails if two tasks have committed by turns.
     pub fn wait_for_older_data(&self, kept: &[u64]) -> Result<Vec<u64>> {
         let mut firsts = Vec::new();
         for (name, kept) in DATABASES.into_iter().zip(kept) {
             let path = self.witness.join(name);
             let found = wait::every(POLL_INTERVAL, "a commit on older data", TIMEOUT, || {
                 let text = fs::read_to_string(&path)?;
-                let whole = text
+                let complete = text
                     .split_inclusive('\n')
                     .filter_map(|line| line.strip_suffix('\n'));
-                let numbers = whole.map(str::parse).collect::<Result<Vec<u64>, _>>()?;
+                let numbers = complete.map(str::parse).collect::<Result<Vec<u64>, _>>()?;
                 let Some(back) = numbers.windows(2).position(|pair| pair[1] <= pair[0]) else {
                     return Ok(None);
                 };
@@ -314,9 +314,9 @@ impl Fixture {
             .try_for_each(|name| Ok(fs::write(self.witness.join(name), "")?))
     }
 
-    /// Checks that no other node has data that a task could start on, and that no work folder is left.
+    /// Checks that no other node has data that a task could start on, and that no work directory is left.
     /// Removes what was retained.
-    pub fn check_leftovers(&self, home: &Node) -> Result<()> {
+    pub fn check_leftovers(&self, primary: &Node) -> Result<()> {
         for node in &self.cluster.nodes {
             let find = "cd /var/lib/docker/volumes; find . -mindepth 2 -maxdepth 3";
             let paths = node.exec(&["sh", "-ec", find])?.ok()?;
@@ -327,7 +327,7 @@ impl Fixture {
             };
             let wrong = paths
                 .lines()
-                .find(|path| path.contains(".skep-") || node.number() != home.number() && is_stale(path));
+                .find(|path| path.contains(".skep-") || node.number() != primary.number() && is_stale(path));
             ensure!(wrong.is_none(), "{} still has {wrong:?}", node.name());
             let kept = node
                 .engine(&["volume", "ls", "--quiet", "--filter", "label=skep.volume.kept"])?
@@ -355,7 +355,7 @@ impl Fixture {
         {
             let number = line
                 .parse()
-                .with_context(|| format!("{database} answered {line:?}"))?;
+                .with_context(|| format!("{database} returned {line:?}"))?;
             ensure!(
                 number > last,
                 "{database} confirmed commit {number} after commit {last}"

@@ -14,7 +14,7 @@ pub const TESTS: &[suite::Test<()>] = &[("tasks_start_on_the_newest_data_or_wait
 
 struct Fixture {
     cluster: Cluster,
-    /// A folder that all nodes share.
+    /// A directory that all nodes share.
     shared: String,
 }
 
@@ -31,22 +31,23 @@ fn run() -> Result<()> {
     fs::create_dir_all(&shared)?;
     fs::write(shared.join("password"), "password")?;
     let shared = shared.display().to_string();
-    let site = Fixture { cluster, shared };
+    let fixture = Fixture { cluster, shared };
     let result = (|| {
-        site.deploy("node.role==worker")?;
-        skep(site.manager(), &site.target())?;
-        site.write(site.wait_for_data("")?, "saved")?;
-        skep(site.manager(), "volume backup one")?;
-        site.host_joins_again().context("a host joins again")?;
-        site.one_volume_vanishes().context("one volume vanishes")?;
-        site.swarm_is_restored()
+        fixture.deploy("node.role==worker")?;
+        skep(fixture.manager(), &fixture.target())?;
+        fixture.write(fixture.wait_for_data("")?, "saved")?;
+        skep(fixture.manager(), "volume backup one")?;
+        fixture.host_joins_again().context("a host joins again")?;
+        fixture.one_volume_vanishes().context("one volume vanishes")?;
+        fixture
+            .swarm_is_restored()
             .context("the swarm is restored after a move")?;
-        site.node_is_lost().context("a node is lost")?;
-        site.swarm_is_lost().context("the swarm is lost")
+        fixture.node_is_lost().context("a node is lost")?;
+        fixture.swarm_is_lost().context("the swarm is lost")
     })();
     result.with_context(|| {
-        let tasks = docker(site.manager(), "service ps --no-trunc db dump");
-        format!("{tasks:?}\n{:?}", status(site.manager()))
+        let tasks = docker(fixture.manager(), "service ps --no-trunc db dump");
+        format!("{tasks:?}\n{:?}", status(fixture.manager()))
     })
 }
 
@@ -140,7 +141,11 @@ impl Fixture {
         wait_for_text(advice, || docker(self.manager(), "service ps --no-trunc db"))?;
         wait_for_text(advice, || status(self.manager()))?;
         refusal(self.manager(), "volume backup one", "volume one is missing")?;
-        refusal(self.manager(), "volume choose one copy --yes", "one has no copy")?;
+        refusal(
+            self.manager(),
+            "volume choose one copy --yes",
+            "one has no standby",
+        )?;
         // `dump` may have started, because its volume is intact.
         docker(self.manager(), "service rm dump")?;
         swarm::wait_for_removal(&self.cluster, "dump", BACKUP_TIMEOUT)?;

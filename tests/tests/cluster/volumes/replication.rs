@@ -3,7 +3,7 @@
 //! and has each commit that it confirmed before the copy's recovery point.
 //!
 //! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N`
-//! adds a pause of the whole source, and N rounds in which agents and the standby node are killed during
+//! adds a pause of the entire source, and N rounds in which agents and the standby node are killed during
 //! copies and during a fail-over by hand.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -63,7 +63,10 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
     ensure!(output.contains("No node meets"), "{output}");
     wait_for_text("allows no other ready node", || super::backups::status(any))?;
     let output = skep(any, "volume replication nodes all")?;
-    ensure!(output.contains("may go to node1, node2, node3."), "{output}");
+    ensure!(
+        output.contains("may be replicated to node1, node2, node3."),
+        "{output}"
+    );
     let result = (|| {
         go_back(fixture)?;
         cut_off(fixture)?;
@@ -76,13 +79,13 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
     result.and(skep(any, "volume replication off --yes").map(drop))?;
     // A standby node that is killed while its copy is dropped keeps that copy for a day.
     for node in fixture.nodes().iter().filter(|_| rounds == 0) {
-        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
+        let script = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
         wait::every(
             POLL_INTERVAL,
             "the end of copies and child processes",
             BACKUP_TIMEOUT,
             || {
-                let left = node.exec(&["sh", "-c", look])?.ok()?;
+                let left = node.exec(&["sh", "-c", script])?.ok()?;
                 ensure!(left.is_empty(), "{}: {left}", node.name());
                 Ok(Some(()))
             },
@@ -92,9 +95,9 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
 }
 
 fn go_back(fixture: &Fixture) -> Result<()> {
-    let home = fixture.task_node()?;
-    label(home, "--label-add=skep.volume.failover=20s")?;
-    let (kept, row, standby) = wait_for_standby(fixture, home)?;
+    let primary = fixture.task_node()?;
+    label(primary, "--label-add=skep.volume.failover=20s")?;
+    let (kept, row, standby) = wait_for_standby(fixture, primary)?;
     crash_worker(standby)?;
     let listed = skep(standby, "volume ls")?;
     ensure!(
@@ -102,23 +105,25 @@ fn go_back(fixture: &Fixture) -> Result<()> {
         "{listed}"
     );
     let at = row["held"]["changed_at"].as_i64().context("no recovery point")? / 1_000_000_000;
-    let at = home.exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?.ok()?;
-    let (later, row, _) = wait_for_standby(fixture, home)?;
+    let at = primary
+        .exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?
+        .ok()?;
+    let (later, row, _) = wait_for_standby(fixture, primary)?;
     println!("    frozen for {} ms", row["held"]["pause_ms"]);
     let output = skep(
         standby,
         &format!("volume restore postgres --yes --at {}", at.trim()),
     )?;
     ensure!(
-        output.contains("The copy on") && output.matches(".replaced-").count() == DATABASES.len(),
+        output.contains("The standby on") && output.matches(".replaced-").count() == DATABASES.len(),
         "{output}"
     );
-    let first = fixture.check_went_back_to(&kept, home)?;
+    let first = fixture.check_rolled_back_to(&kept, primary)?;
     ensure!(
         first[3] <= later[3] + 1,
         "the restore took a later recovery point: {first:?}, {later:?}"
     );
-    fixture.check_leftovers(home)
+    fixture.check_leftovers(primary)
 }
 
 /// Checks the limits of the node's transfer worker, and aborts it as a failed allocation would.
@@ -132,49 +137,49 @@ fn crash_worker(node: &Node) -> Result<()> {
 }
 
 /// All nodes share the list of confirmed commits, so a second writer would show there.
-fn cut_off(site: &Fixture) -> Result<()> {
-    let home = site.task_node()?;
-    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
-    let (kept, _, standby) = wait_for_standby(site, home)?;
-    home.stop_agent(Signal::SIGKILL)?;
-    home.cut_keeping_carrier()?;
-    let result = site.wait_for_older_data(&kept);
-    home.heal_keeping_carrier()?;
-    home.start_agent()?;
+fn cut_off(fixture: &Fixture) -> Result<()> {
+    let primary = fixture.task_node()?;
+    wait_for_text("after 20 s", || skep(primary, "volume replication"))?;
+    let (kept, _, standby) = wait_for_standby(fixture, primary)?;
+    primary.stop_agent(Signal::SIGKILL)?;
+    primary.cut_keeping_carrier()?;
+    let result = fixture.wait_for_older_data(&kept);
+    primary.heal_keeping_carrier()?;
+    primary.start_agent()?;
     result?;
-    came_back(site, home, standby)?;
+    check_old_primary_rejoined(fixture, primary, standby)?;
     label(standby, "--label-rm=skep.volume.failover")
 }
 
 /// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a
 /// network, so only its own lease can stop the old task.
-fn resume_after_failover(site: &Fixture) -> Result<()> {
-    let home = site.task_node()?;
-    label(home, "--label-add=skep.volume.failover=20s")?;
-    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
-    let (kept, _, standby) = wait_for_standby(site, home)?;
-    let task = site.task()?;
+fn resume_after_failover(fixture: &Fixture) -> Result<()> {
+    let primary = fixture.task_node()?;
+    label(primary, "--label-add=skep.volume.failover=20s")?;
+    wait_for_text("after 20 s", || skep(primary, "volume replication"))?;
+    let (kept, _, standby) = wait_for_standby(fixture, primary)?;
+    let task = fixture.task()?;
     let mut confirmed = Vec::new();
-    let pid = home
+    let pid = primary
         .engine(&["inspect", "--format={{.State.Pid}}", &task.id])?
         .ok()?;
     // The last commits must be missing from the copy, or the new task's first commit would not show.
-    home.stop_agent(Signal::SIGKILL)?;
-    let last = site.confirmed()?[3];
+    primary.stop_agent(Signal::SIGKILL)?;
+    let last = fixture.confirmed()?[3];
     wait::until("more commits", BACKUP_TIMEOUT, || {
-        Ok((site.confirmed()?[3] > last + 1).then_some(()))
+        Ok((fixture.confirmed()?[3] > last + 1).then_some(()))
     })?;
-    home.cut_keeping_carrier()?;
-    let frozen = home
+    primary.cut_keeping_carrier()?;
+    let frozen = primary
         .pause_during(|| {
-            confirmed = site.confirmed()?;
-            site.wait_for_older_data(&kept).map(drop)
+            confirmed = fixture.confirmed()?;
+            fixture.wait_for_older_data(&kept).map(drop)
         })
         .and_then(|()| {
             let woke = Instant::now();
             let is_frozen = IS_FROZEN.replace("PID", &pid);
             wait::every(Duration::from_millis(5), "the freeze", BACKUP_TIMEOUT, || {
-                Ok(home.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
+                Ok(primary.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
             })?;
             println!(
                 "    the old task was frozen {:.0?} after its node woke",
@@ -183,12 +188,12 @@ fn resume_after_failover(site: &Fixture) -> Result<()> {
             Ok(())
         });
     // The old task may have confirmed a commit before it was frozen.
-    site.forget_commits()?;
-    home.heal_keeping_carrier()?;
-    home.start_agent()?;
+    fixture.forget_commits()?;
+    primary.heal_keeping_carrier()?;
+    primary.start_agent()?;
     frozen?;
-    site.wait_for("the end of the fail-over", |of| of.is_finished)?;
-    let count = home
+    fixture.wait_for("the end of the fail-over", |of| of.is_finished)?;
+    let count = primary
         .exec(&[
             "sh",
             "-c",
@@ -199,12 +204,12 @@ fn resume_after_failover(site: &Fixture) -> Result<()> {
         count.parse::<u64>()? >= confirmed[3],
         "{count} of {confirmed:?} commits were retained"
     );
-    came_back(site, home, standby)?;
+    check_old_primary_rejoined(fixture, primary, standby)?;
     label(standby, "--label-rm=skep.volume.failover")
 }
 
-fn came_back(site: &Fixture, old: &Node, new: &Node) -> Result<()> {
-    let done = site.wait_for("the end of the fail-over", |of| of.is_finished)?;
+fn check_old_primary_rejoined(fixture: &Fixture, old: &Node, new: &Node) -> Result<()> {
+    let done = fixture.wait_for("the end of the fail-over", |of| of.is_finished)?;
     ensure!(
         done.phase == "moved" && done.kept.len() == DATABASES.len(),
         "{done:?}"
@@ -212,7 +217,7 @@ fn came_back(site: &Fixture, old: &Node, new: &Node) -> Result<()> {
     wait_for_text(&format!("{} has kept postgres.newer-", old.name()), || {
         status(new)
     })?;
-    site.check_service(new)?;
+    fixture.check_service(new)?;
     for kept in done.kept {
         skep(
             new,
@@ -220,11 +225,11 @@ fn came_back(site: &Fixture, old: &Node, new: &Node) -> Result<()> {
         )?;
     }
     ensure!(!status(new)?.contains("has kept"), "{}", status(new)?);
-    site.check_leftovers(new)
+    fixture.check_leftovers(new)
 }
 
 fn kills(fixture: &Fixture, round: usize) -> Result<()> {
-    let home = fixture.task_node()?;
+    let primary = fixture.task_node()?;
     if round == 0 {
         // Most freezes make one of these checks fail.
         let checks = [
@@ -232,37 +237,37 @@ fn kills(fixture: &Fixture, round: usize) -> Result<()> {
             "--health-interval=100ms",
             "--health-retries=1",
         ];
-        home.docker_ok(&[&["service", "update", "--quiet"], &checks[..], &["db"]].concat())?;
+        primary.docker_ok(&[&["service", "update", "--quiet"], &checks[..], &["db"]].concat())?;
     }
-    let (task, (_, _, standby)) = (fixture.task()?.id, wait_for_standby(fixture, home)?);
+    let (task, (_, _, standby)) = (fixture.task()?.id, wait_for_standby(fixture, primary)?);
     for _ in 0..3 {
-        wait_for_standby(fixture, home)?;
+        wait_for_standby(fixture, primary)?;
     }
     ensure!(fixture.task()?.id == task, "the copies have ended the task");
     // The rounds are 3 s apart, so each kill meets another step of a round.
     let at_random = || {
         now_ns().map(|now| std::thread::sleep(Duration::from_micros(now.unsigned_abs() / 1000 % 3000 * 1000)))
     };
-    for victim in [home, standby, fixture.leader()?] {
+    for victim in [primary, standby, fixture.leader()?] {
         at_random()?;
         victim.stop_agent(Signal::SIGKILL)?;
         victim.start_agent()?;
-        wait_for_standby(fixture, home)?;
+        wait_for_standby(fixture, primary)?;
     }
     at_random()?;
     standby.kill()?;
     standby.start()?;
-    swarm::wait_for_nodes(home, 3, BACKUP_TIMEOUT)?;
-    let (kept, ..) = wait_for_standby(fixture, home)?;
+    swarm::wait_for_nodes(primary, 3, BACKUP_TIMEOUT)?;
+    let (kept, ..) = wait_for_standby(fixture, primary)?;
     at_random()?;
     // The last commits must be missing from the copy, or the new task's first commit would not show.
-    home.stop_agent(Signal::SIGKILL)?;
+    primary.stop_agent(Signal::SIGKILL)?;
     let last = fixture.confirmed()?[3];
     wait::until("more commits", BACKUP_TIMEOUT, || {
         Ok((fixture.confirmed()?[3] > last + 1).then_some(()))
     })?;
-    home.kill()?;
-    wait_for_text(&format!("skep volume failover --from {}", home.name()), || {
+    primary.kill()?;
+    wait_for_text(&format!("skep volume failover --from {}", primary.name()), || {
         status(standby)
     })?;
     if round.is_multiple_of(2) {
@@ -276,7 +281,10 @@ fn kills(fixture: &Fixture, round: usize) -> Result<()> {
         println!("{}{}", status(standby)?, skep(standby, "volume replication")?);
         println!(
             "{}",
-            skep(standby, &format!("volume failover --from {} --yes", home.name()))?
+            skep(
+                standby,
+                &format!("volume failover --from {} --yes", primary.name())
+            )?
         );
     } else {
         skep(standby, "volume failover postgres --yes --detach")?;
@@ -284,7 +292,7 @@ fn kills(fixture: &Fixture, round: usize) -> Result<()> {
         standby.stop_agent(Signal::SIGKILL)?;
         standby.start_agent()?;
     }
-    fixture.check_went_back_to(&kept, standby)?;
-    home.start()?;
-    came_back(fixture, home, standby)
+    fixture.check_rolled_back_to(&kept, standby)?;
+    primary.start()?;
+    check_old_primary_rejoined(fixture, primary, standby)
 }

@@ -138,7 +138,7 @@ fn random_history(rng: &mut SeededRng) -> Vec<Operation> {
 }
 
 #[test]
-fn the_checker_agrees_with_a_search_through_all_orders() {
+fn checker_agrees_with_exhaustive_search() {
     let mut accepted = 0;
     for seed in 0..20_000 {
         let history = random_history(&mut SeededRng::new(seed));

@@ -1,5 +1,5 @@
 # Deploys eleven stacks in a Docker swarm of machine1, machine2 (managers) and machine3 (a worker). Runs on machine1, with $registry set.
-# Docker's routing mesh needs IPVS, which some kernels lack. So the ports that must answer on both sides are in host mode.
+# Docker's routing mesh needs IPVS, which some kernels lack. So the ports that must respond on both sides are in host mode.
 mkdir -p /root/payloads && cd /root/payloads
 
 # Deploys the stack $1, with the services and other sections on standard input.
@@ -37,7 +37,7 @@ services: {db: {$database}}
 volumes: {data: {}}
 END
 is_placed wiki_db
-# All hosts have this folder.
+# All hosts have this directory.
 deploy files <<END
 services: {app: {image: busybox, init: true, command: sh -c "touch /files/used; exec sleep 100000", volumes: ["/root/files:/files"]}}
 END

@@ -56,13 +56,13 @@ pub fn allow_ssh(machines: &Machines) -> Result<()> {
 /// Adds the tasks and logs of all machines to the error of `test`.
 pub fn with_diagnostics(machines: &Machines, test: impl FnOnce() -> Result<()>) -> Result<()> {
     test().map_err(|error| {
-        let evidence = machines.all.iter().map(|machine| {
+        let diagnostics = machines.all.iter().map(|machine| {
             let output = machine
                 .sh(DIAGNOSTICS)
                 .unwrap_or_else(|error| format!("no evidence: {error:#}"));
             format!("\n== {}\n{output}", machine.name())
         });
-        anyhow::anyhow!("{error:#}{}", String::from_iter(evidence))
+        anyhow::anyhow!("{error:#}{}", String::from_iter(diagnostics))
     })
 }
 
@@ -111,9 +111,12 @@ impl Swarm {
 
     /// Waits until all hosts are on this side, and everything is as it was.
     pub fn wait_until_intact(&self, side: Side) -> Result<()> {
-        every(Duration::from_secs(1), "the whole swarm", STARTUP_TIMEOUT, || {
-            self.check(side).map(Some)
-        })
+        every(
+            Duration::from_secs(1),
+            "the entire swarm",
+            STARTUP_TIMEOUT,
+            || self.check(side).map(Some),
+        )
         .map(drop)
     }
 
@@ -137,7 +140,7 @@ impl Swarm {
     }
 
     fn check_secrets_and_configs(&self, vault: &Machine) -> Result<()> {
-        let made = DIGESTS
+        let created = DIGESTS
             .replace("SECRETS", "/root/payloads")
             .replace("CONFIGS", "/root/payloads");
         let seen = DIGESTS.replace("SECRETS", "/run/secrets").replace("CONFIGS", "");
@@ -145,13 +148,13 @@ impl Swarm {
             "docker exec $(docker ps --quiet --filter name=vault_app) sh -c '{seen}'"
         ))?;
         ensure!(
-            seen == self.first().sh(&made)?,
+            seen == self.first().sh(&created)?,
             "a secret or a config has changed"
         );
         Ok(())
     }
 
-    /// The host is on this side, answers with its own tasks, and has nothing left of the move.
+    /// The host is on this side, responds with its own tasks, and has nothing left of the move.
     fn check_host(&self, machine: &Machine, side: Side) -> Result<()> {
         let version = machine.sh("docker version --format '{{json .Server}}'")?;
         ensure!(version.contains("Skep") == (side == Side::Skep), "{version}");

@@ -88,7 +88,7 @@ impl States {
             assert_eq!(
                 self.task_nodes.get(id),
                 Some(&swarm.self_node_id),
-                "a node is told of the task {id}"
+                "a node is sent the task {id}"
             );
         }
         for payload in items.payloads.values() {
@@ -100,19 +100,19 @@ impl States {
         }
         for id in items.networks.keys() {
             let is_needed = items.tasks.values().any(|task| task.network_ids().contains(id));
-            assert!(is_needed, "a node is told of a network that it does not need");
+            assert!(is_needed, "a node is sent a network that it does not need");
         }
     }
 }
 
-/// The clients ask for no `start-first` updates, so a slot has one wanted task at most.
+/// The clients request no `start-first` updates, so a slot has one wanted task at most.
 fn check_slots(state: &ClusterState) {
     let mut taken = BTreeSet::new();
     for task in state.tasks.values().filter(|task| occupies_slot(task)) {
-        let place = slot_key_of(task);
+        let slot_key = slot_key_of(task);
         assert!(
-            taken.insert((&task.service_id, place)),
-            "{} has two wanted tasks in {place:?}",
+            taken.insert((&task.service_id, slot_key)),
+            "{} has two wanted tasks in {slot_key:?}",
             task.service.name
         );
     }

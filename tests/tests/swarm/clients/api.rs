@@ -10,11 +10,11 @@ use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("every_version_is_answered_with_its_own_fields", versions),
-    ("filters_are_moby_s", filters),
-    ("swarm_events_are_told_by_every_manager", events),
+    ("responses_match_the_api_version", versions),
+    ("filters_match_moby", filters),
+    ("every_manager_streams_swarm_events", events),
     ("info_describes_the_swarm", info),
-    ("a_stale_version_is_refused_with_swarm_s_text", stale),
+    ("stale_version_is_refused_with_swarm_error", stale),
 ];
 
 fn versions(fixture: &Fixture) -> Result<()> {
@@ -75,17 +75,17 @@ fn newer_members_are_dropped(fixture: &Fixture) -> Result<()> {
     for (version, kept) in [("1.39", Value::Null), ("1.40", json!(1))] {
         let response = http::request(node, "POST", &format!("/v{version}/services/create"), Some(&spec))?;
         ensure!(response.status == 201, "{response:?}");
-        let made = http::get(node, "/services/gated")?;
-        let found = &made["Spec"]["TaskTemplate"]["Placement"]["MaxReplicas"];
-        ensure!(*found == kept, "{version}: {made}");
+        let created = http::get(node, "/services/gated")?;
+        let found = &created["Spec"]["TaskTemplate"]["Placement"]["MaxReplicas"];
+        ensure!(*found == kept, "{version}: {created}");
         fixture.docker(&["service", "rm", "gated"])?;
     }
     Ok(())
 }
 
-fn filters(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
-    stage.create("filtered", &["--label", "a=b"], "1/1")?;
+fn filters(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
+    fixture.create("filtered", &["--label", "a=b"], "1/1")?;
     let count = |path: &str, filters: Value| -> Result<usize> {
         let list = http::get(
             node,
@@ -127,30 +127,30 @@ fn filters(stage: &Fixture) -> Result<()> {
         ("tasks", json!({"node": ["nobody"]}), 404),
     ] {
         let target = format!("/{path}?filters={}", percent(&filters.to_string()));
-        let answer = http::request(node, "GET", &target, None)?;
-        ensure!(answer.status == status, "{target}: {answer:?}");
+        let response = http::request(node, "GET", &target, None)?;
+        ensure!(response.status == status, "{target}: {response:?}");
     }
-    stage.remove(&["filtered"])
+    fixture.remove(&["filtered"])
 }
 
 fn percent(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-fn events(stage: &Fixture) -> Result<()> {
-    let begin = unix_now()?;
-    stage.create("eventful", &[], "1/1")?;
-    stage.docker(&["service", "scale", "--detach", "eventful=2"])?;
-    swarm::wait_for_replicas(stage.node(1), "eventful", "2/2", DEFAULT_TIMEOUT)?;
-    stage.docker(&["network", "create", "--driver", "overlay", "event-net"])?;
-    stage.docker(&["network", "rm", "event-net"])?;
-    stage.remove(&["eventful"])?;
-    for node in &stage.cluster.nodes {
+fn events(fixture: &Fixture) -> Result<()> {
+    let start = unix_now()?;
+    fixture.create("eventful", &[], "1/1")?;
+    fixture.docker(&["service", "scale", "--detach", "eventful=2"])?;
+    swarm::wait_for_replicas(fixture.node(1), "eventful", "2/2", DEFAULT_TIMEOUT)?;
+    fixture.docker(&["network", "create", "--driver", "overlay", "event-net"])?;
+    fixture.docker(&["network", "rm", "event-net"])?;
+    fixture.remove(&["eventful"])?;
+    for node in &fixture.cluster.nodes {
         until("all events", DEFAULT_TIMEOUT, || {
             let text = node.docker_ok(&[
                 "events",
                 "--since",
-                &begin,
+                &start,
                 "--until",
                 &unix_now()?,
                 "--filter",
@@ -177,10 +177,10 @@ fn events(stage: &Fixture) -> Result<()> {
             Ok(Some(()))
         })?;
     }
-    let only = stage.docker(&[
+    let only = fixture.docker(&[
         "events",
         "--since",
-        &begin,
+        &start,
         "--until",
         &unix_now()?,
         "--filter",
@@ -200,8 +200,8 @@ fn unix_now() -> Result<String> {
     Ok(format!("{}.{:09}", now.as_secs(), now.subsec_nanos()))
 }
 
-fn info(stage: &Fixture) -> Result<()> {
-    for node in &stage.cluster.nodes {
+fn info(fixture: &Fixture) -> Result<()> {
+    for node in &fixture.cluster.nodes {
         let info = &http::get(node, "/info")?["Swarm"];
         ensure!(info["Nodes"] == 3 && info["Managers"] == 3, "{info}");
         ensure!(

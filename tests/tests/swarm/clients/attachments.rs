@@ -10,13 +10,13 @@ use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
 
-fn quick(stage: &Fixture) -> Result<()> {
-    for node in &stage.cluster.nodes {
+fn quick(fixture: &Fixture) -> Result<()> {
+    for node in &fixture.cluster.nodes {
         let call = |method: &str, path: &str, body: Value| {
-            let answer = http::request(node, method, path, Some(&body).filter(|body| !body.is_null()))?;
-            let said = String::from_utf8_lossy(&answer.body);
-            ensure!(answer.status < 300, "{}: {method} {path}: {said}", node.name());
-            Ok(answer)
+            let response = http::request(node, method, path, Some(&body).filter(|body| !body.is_null()))?;
+            let text = String::from_utf8_lossy(&response.body);
+            ensure!(response.status < 300, "{}: {method} {path}: {text}", node.name());
+            Ok(response)
         };
         let create = || {
             let body = json!({"Image": "skep-test", "HostConfig": {"NetworkMode": "hasty"}});

@@ -23,7 +23,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         logs_are_followed_through_crashes_and_updates,
     ),
     ("logs_of_a_terminal_are_raw", logs_of_a_terminal),
-    ("logs_say_which_node_is_away", logs_say_which_node_is_away),
+    ("logs_report_unavailable_node", logs_report_unavailable_node),
     ("logs_stay_while_the_task_is_in_the_history", logs_of_ended_tasks),
     ("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
 ];
@@ -33,7 +33,7 @@ pub const TESTS: &[Test<Fixture>] = &[
 const NO_GRACE: &str = "--stop-grace-period=0s";
 
 /// Creates a service that runs a shell script, unlike the fixture's services, which run test servers.
-fn begin(fixture: &Fixture, name: &str, options: &[&str], script: &str) -> Result<()> {
+fn start_service(fixture: &Fixture, name: &str, options: &[&str], script: &str) -> Result<()> {
     let start = ["service", "create", "--quiet", "--detach", "--name", name];
     let image = ["busybox", "sh", "-c", script];
     fixture.docker(&[&start[..], options, &image].concat())?;
@@ -41,7 +41,7 @@ fn begin(fixture: &Fixture, name: &str, options: &[&str], script: &str) -> Resul
 }
 
 fn create(fixture: &Fixture, name: &str, options: &[&str], script: &str, wanted: &str) -> Result<()> {
-    begin(fixture, name, options, script)?;
+    start_service(fixture, name, options, script)?;
     swarm::wait_for_replicas(fixture.node(1), name, wanted, DEFAULT_TIMEOUT)?;
     Ok(())
 }
@@ -53,15 +53,15 @@ fn logs(node: &Node, arguments: &[&str]) -> Result<(Vec<String>, Vec<String>)> {
     Ok((lines(&output.stdout), lines(&output.stderr)))
 }
 
-fn logs_of_all_nodes(stage: &Fixture) -> Result<()> {
+fn logs_of_all_nodes(fixture: &Fixture) -> Result<()> {
     let script = "echo first; sleep 0.3; echo out; sleep 0.3; echo wrong >&2; exec sleep 1000";
     let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
-    create(stage, "talker", &options, script, "3/3 (max 1 per node)")?;
-    for node in &stage.cluster.nodes {
+    create(fixture, "talker", &options, script, "3/3 (max 1 per node)")?;
+    for node in &fixture.cluster.nodes {
         until("all lines", DEFAULT_TIMEOUT, || {
             let (out, err) = logs(node, &["talker"])?;
             ensure!(out.len() == 6 && err.len() == 3, "{out:?} {err:?}");
-            for other in &stage.cluster.nodes {
+            for other in &fixture.cluster.nodes {
                 let from = format!("@{} ", other.name());
                 ensure!(
                     out.iter().filter(|line| line.contains(&from)).count() == 2,
@@ -72,7 +72,7 @@ fn logs_of_all_nodes(stage: &Fixture) -> Result<()> {
             Ok(Some(()))
         })?;
     }
-    let node = stage.node(2);
+    let node = fixture.node(2);
     let (out, _) = logs(node, &["--tail", "2", "--raw", "talker"])?;
     ensure!(
         !out.iter().any(|line| line == "first") && out.len() == 3,
@@ -86,21 +86,21 @@ fn logs_of_all_nodes(stage: &Fixture) -> Result<()> {
     );
     let (out, err) = logs(node, &["--since", "2999-01-01T00:00:00", "talker"])?;
     ensure!(out.is_empty() && err.is_empty(), "{out:?} {err:?}");
-    let tasks = stage.docker(&["service", "ps", "--quiet", "--no-trunc", "talker"])?;
+    let tasks = fixture.docker(&["service", "ps", "--quiet", "--no-trunc", "talker"])?;
     for task in tasks.lines() {
         let (out, _) = logs(node, &["--raw", task])?;
         ensure!(out == ["first", "out"], "{task}: {out:?}");
     }
     only_one_stream(node)?;
-    many_at_once(stage)?;
-    stage.remove(&["talker"])
+    many_at_once(fixture)?;
+    fixture.remove(&["talker"])
 }
 
 /// Sends more requests for one node than its queue holds, and opens more connections than a manager allows
 /// one address at a time.
-fn many_at_once(stage: &Fixture) -> Result<()> {
-    let node = stage.node(2);
-    let tasks = swarm::containers(&stage.cluster, "talker")?;
+fn many_at_once(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
+    let tasks = swarm::containers(&fixture.cluster, "talker")?;
     let elsewhere = tasks.iter().find(|task| task.node != node.number());
     let inspect = format!("/containers/{}/json", elsewhere.context("no task elsewhere")?.id);
     let client = || {
@@ -232,20 +232,20 @@ fn logs_are_followed_through_crashes_and_updates(fixture: &Fixture) -> Result<()
     create(fixture, "lasting", &options, script, "1/1")?;
     let followers = [1, 2].map(|number| Follow::start(fixture.node(number), "lasting"));
     let followers = followers.into_iter().collect::<Result<Vec<_>>>()?;
-    let hear = |followers: &[Follow], line: &str| {
+    let expect_line = |followers: &[Follow], line: &str| {
         followers.iter().try_for_each(|follower| {
             let next = follower.next()?;
             ensure!(next == line, "{next} instead of {line}");
             Ok(())
         })
     };
-    hear(&followers, "begin")?;
+    expect_line(&followers, "begin")?;
     let crashed = swarm::containers(&fixture.cluster, "lasting")?;
     let crashed = crashed.first().context("no task")?;
     fixture.node(crashed.node).docker_ok(&["kill", &crashed.name])?;
-    hear(&followers, "begin")?;
+    expect_line(&followers, "begin")?;
     fixture.docker(&["service", "update", "--quiet", "--detach", "--force", "lasting"])?;
-    hear(&followers, "begin")?;
+    expect_line(&followers, "begin")?;
     swarm::wait_for_replicas(fixture.node(1), "lasting", "1/1", DEFAULT_TIMEOUT)?;
     // One of them has the task, and one may lead.
     for number in [3, 2] {
@@ -253,7 +253,7 @@ fn logs_are_followed_through_crashes_and_updates(fixture: &Fixture) -> Result<()
         fixture.node(number).start_agent()?;
         let line = format!("after{number}");
         print_line(fixture, "lasting", &line)?;
-        hear(&followers[..1], &line)?;
+        expect_line(&followers[..1], &line)?;
     }
     fixture.remove(&["lasting"])
 }
@@ -285,27 +285,27 @@ fn logs_of_a_terminal(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["terminal"])
 }
 
-fn logs_say_which_node_is_away(stage: &Fixture) -> Result<()> {
+fn logs_report_unavailable_node(fixture: &Fixture) -> Result<()> {
     let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
     create(
-        stage,
+        fixture,
         "partly",
         &options,
         "echo here; exec sleep 1000",
         "3/3 (max 1 per node)",
     )?;
-    let rows = swarm::nodes(stage.node(1))?;
+    let rows = swarm::nodes(fixture.node(1))?;
     let follows = |node: &&Node| {
         rows.iter()
             .any(|[name, _, role]| name == node.name() && role != "Leader")
     };
-    let away = stage.cluster.nodes[1..]
+    let away = fixture.cluster.nodes[1..]
         .iter()
         .find(follows)
         .context("no follower")?;
-    let id = stage.docker(&["node", "inspect", "--format", "{{.ID}}", away.name()])?;
+    let id = fixture.docker(&["node", "inspect", "--format", "{{.ID}}", away.name()])?;
     away.stop_agent(Signal::SIGKILL)?;
-    let output = stage.node(1).docker(&["service", "logs", "partly"]);
+    let output = fixture.node(1).docker(&["service", "logs", "partly"]);
     away.start_agent()?;
     let output = output?;
     let expected = format!(
@@ -316,49 +316,49 @@ fn logs_say_which_node_is_away(stage: &Fixture) -> Result<()> {
     if output.took > Duration::from_secs(30) {
         bail!("it hung: {output}");
     }
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
-    stage.remove(&["partly"])
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
+    fixture.remove(&["partly"])
 }
 
-fn logs_of_ended_tasks(stage: &Fixture) -> Result<()> {
+fn logs_of_ended_tasks(fixture: &Fixture) -> Result<()> {
     let options = [
         "--restart-delay=100ms",
         "--restart-max-attempts=2",
         "--constraint=node.hostname==node2",
     ];
-    begin(stage, "fails", &options, "echo went wrong >&2; exit 3")?;
+    start_service(fixture, "fails", &options, "echo went wrong >&2; exit 3")?;
     let all_are_there = || {
         until("the last words of all three tasks", DEFAULT_TIMEOUT, || {
-            let (_, err) = logs(stage.node(1), &["--raw", "fails"])?;
+            let (_, err) = logs(fixture.node(1), &["--raw", "fails"])?;
             ensure!(err == ["went wrong"; 3], "{err:?}");
             Ok(Some(()))
         })
     };
     all_are_there()?;
-    let tasks = stage.docker(&["service", "ps", "--quiet", "--no-trunc", "fails"])?;
+    let tasks = fixture.docker(&["service", "ps", "--quiet", "--no-trunc", "fails"])?;
     for task in tasks.lines() {
-        let (_, err) = logs(stage.node(3), &["--raw", task])?;
+        let (_, err) = logs(fixture.node(3), &["--raw", task])?;
         ensure!(err == ["went wrong"], "{task}: {err:?}");
     }
-    let node = stage.node(2);
+    let node = fixture.node(2);
     node.stop_agent(Signal::SIGKILL)?;
     node.start_agent()?;
     all_are_there()?;
     // Tasks that the managers delete while the node is down are removed on the node when it returns.
     node.stop_agent(Signal::SIGKILL)?;
-    stage.docker(&["service", "rm", "fails"])?;
+    fixture.docker(&["service", "rm", "fails"])?;
     let left = node.engine(&["ps", "--all", "--quiet", "--filter", "name=^/fails"])?;
     ensure!(left.ok()?.lines().count() == 3);
     node.start_agent()?;
-    swarm::wait_for_removal(&stage.cluster, "fails", DEFAULT_TIMEOUT)?;
-    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_removal(&fixture.cluster, "fails", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
 /// A slot keeps five tasks, including the running one.
 fn crash_loop(fixture: &Fixture) -> Result<()> {
     let options = ["--restart-delay=0s", "--constraint=node.hostname==node2"];
-    begin(fixture, "loops", &options, "exit 1")?;
+    start_service(fixture, "loops", &options, "exit 1")?;
     let tasks = || fixture.docker(&["service", "ps", "--quiet", "--no-trunc", "loops"]);
     let (first, _) = until("a first task", DEFAULT_TIMEOUT, || {
         Ok(tasks()?.lines().next().map(str::to_string))

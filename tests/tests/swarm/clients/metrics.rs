@@ -18,9 +18,9 @@ const PROMETHEUS: &str = "http://127.0.0.1:19091";
 /// The metrics for events that do not happen in this swarm.
 const EMPTY: [&str; 7] = [
     "Requests through the gateway",
-    "Answers with an error of the server",
-    "99 of 100 requests take at most",
-    "Certificates end in",
+    "Server error responses (5xx)",
+    "Request duration (p99)",
+    "Certificates expire in",
     "Dropped packets",
     "Floating IPs",
     "Last updates",
@@ -34,33 +34,33 @@ const CLOSE_FIREWALL: &str = "iptables -N shut && iptables -A shut -i lo -j RETU
     && iptables -A shut -j DROP && iptables -A INPUT -j shut";
 const OPEN_FIREWALL: &str = "iptables -D INPUT -j shut; iptables -F shut; iptables -X shut";
 
-fn prometheus_reads_all_nodes(stage: &Fixture) -> Result<()> {
-    let off = stage.node(2).skep(&["metrics"])?;
+fn prometheus_reads_all_nodes(fixture: &Fixture) -> Result<()> {
+    let off = fixture.node(2).skep(&["metrics"])?;
     ensure!(off.contains("no node serves metrics"), "{off}");
-    stage.docker(&["network", "create", "--driver", "overlay", "watching"])?;
-    stage.create("watched", &["--replicas", "3", "--network", "watching"], "3/3")?;
-    let home = stage.create("prometheus", &["--network", "watching"], "1/1")?;
+    fixture.docker(&["network", "create", "--driver", "overlay", "watching"])?;
+    fixture.create("watched", &["--replicas", "3", "--network", "watching"], "3/3")?;
+    let home = fixture.create("prometheus", &["--network", "watching"], "1/1")?;
     let home = home.first().context("no task")?;
-    let on = stage.node(1).skep(&["metrics", "on"])?;
+    let on = fixture.node(1).skep(&["metrics", "on"])?;
     ensure!(!on.contains("wrong:"), "{on}");
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         node.exec(&["sh", "-c", CLOSE_FIREWALL])?.ok()?;
     }
-    let read = read(stage, home);
-    for node in &stage.cluster.nodes {
+    let read = read(fixture, home);
+    for node in &fixture.cluster.nodes {
         node.exec(&["sh", "-c", OPEN_FIREWALL])?.ok()?;
     }
     read?;
-    stage.node(1).skep(&["metrics", "off"])?;
-    stage.remove(&["watched", "prometheus"])?;
+    fixture.node(1).skep(&["metrics", "off"])?;
+    fixture.remove(&["watched", "prometheus"])?;
     until("removal of the network", DEFAULT_TIMEOUT, || {
-        stage.docker(&["network", "rm", "watching"]).map(Some)
+        fixture.docker(&["network", "rm", "watching"]).map(Some)
     })?;
     Ok(())
 }
 
-fn read(stage: &Fixture, home: &TaskContainer) -> Result<()> {
-    let node = stage.node(home.node);
+fn read(fixture: &Fixture, home: &TaskContainer) -> Result<()> {
+    let node = fixture.node(home.node);
     let pid = node.docker_ok(&["inspect", "--format", "{{.State.Pid}}", &home.name])?;
     let inside = |command: &[&str]| -> Vec<String> {
         let enter = ["nsenter", "--target", &pid, "--net", "--"];
@@ -69,7 +69,7 @@ fn read(stage: &Fixture, home: &TaskContainer) -> Result<()> {
     until("metrics that promtool likes", DEFAULT_TIMEOUT, || {
         check_texts(node).map(Some)
     })?;
-    let _prometheus = start(stage, node, &inside)?;
+    let _prometheus = start(fixture, node, &inside)?;
     let script = workspace()
         .join("tests/tests/clients/queries.py")
         .display()
@@ -77,10 +77,10 @@ fn read(stage: &Fixture, home: &TaskContainer) -> Result<()> {
     let boards =
         ["services", "nodes"].map(|name| workspace().join(format!("packaging/grafana/skep-{name}.json")));
     let boards = boards.map(|board| board.display().to_string());
-    let ask = inside(&["python3", &script, PROMETHEUS, &boards[0], &boards[1]]);
-    let ask: Vec<&str> = ask.iter().map(String::as_str).collect();
+    let query = inside(&["python3", &script, PROMETHEUS, &boards[0], &boards[1]]);
+    let query: Vec<&str> = query.iter().map(String::as_str).collect();
     let (_, took) = until("data for the boards", DEFAULT_TIMEOUT, || {
-        let text = node.exec(&ask)?.ok()?;
+        let text = node.exec(&query)?.ok()?;
         let missing: Vec<&str> = text.lines().filter(|line| !EMPTY.contains(line)).collect();
         ensure!(missing.is_empty(), "no data: {missing:?}");
         Ok(Some(()))

@@ -1,5 +1,5 @@
 //! Tests `skep forward`, which forwards a node's port to a task on the same or another node. Covers many
-//! connections at once, a client that half-closes its connection, and the error when nothing answers.
+//! connections at once, a client that half-closes its connection, and the error when nothing responds.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
@@ -8,7 +8,7 @@ use skep_tests::suite::Test;
 
 use crate::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("ports_of_a_node_lead_to_any_task", ports)];
+pub const TESTS: &[Test<Fixture>] = &[("port_forward_reaches_any_task", ports)];
 
 /// A server that responds only after the client has half-closed its connection.
 const CAPITALS: &str = "nc -ll -p 7000 -e tr a-z A-Z";
@@ -52,7 +52,7 @@ fn uses(node: &Node, _open: &Background, hostname: &str) -> Result<()> {
     let hosts = count_by_host(&replies(&output)?)?;
     ensure!(hosts.get(hostname) == Some(&100), "{}: {hosts:?}", node.name());
     let script = "echo half closed | busybox nc 127.0.0.1 17000";
-    let said = node.exec(&["sh", "-c", script])?.ok()?;
-    ensure!(said.trim() == "HALF CLOSED", "{}: {said}", node.name());
+    let stdout = node.exec(&["sh", "-c", script])?.ok()?;
+    ensure!(stdout.trim() == "HALF CLOSED", "{}: {stdout}", node.name());
     Ok(())
 }

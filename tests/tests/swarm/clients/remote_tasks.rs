@@ -14,22 +14,22 @@ use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("tasks_are_used_alike_from_every_manager", alike),
-    ("much_passes_into_a_task_elsewhere_and_out", much),
-    ("tasks_elsewhere_are_stopped_but_not_removed", ended),
+    ("task_commands_work_from_every_manager", same_from_every_manager),
+    ("large_transfers_to_and_from_remote_task", large_transfers),
+    ("remote_tasks_can_be_stopped_but_not_removed", ended),
     ("plain_containers_are_found_on_their_own_node_only", plain),
-    ("volumes_and_figures_of_all_nodes_are_shown", everywhere),
+    ("volumes_and_stats_of_all_nodes_are_shown", volumes_and_stats),
 ];
 
 /// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of
 /// `web.1`.
-fn begin(stage: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
+fn set_up(fixture: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
     // A test that failed leaves it behind.
-    if stage
+    if fixture
         .docker(&["network", "ls", "--quiet", "--filter", "name=inner"])?
         .is_empty()
     {
-        stage.docker(&["network", "create", "--driver", "overlay", "inner"])?;
+        fixture.docker(&["network", "create", "--driver", "overlay", "inner"])?;
     }
     let options = [
         "--replicas",
@@ -40,22 +40,22 @@ fn begin(stage: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
         "inner",
         "--restart-delay=2s",
     ];
-    let mut tasks = stage.create("web", &options, "3/3 (max 1 per node)")?;
+    let mut tasks = fixture.create("web", &options, "3/3 (max 1 per node)")?;
     tasks.sort_by(|one, other| one.name.cmp(&other.name));
-    let rows = swarm::nodes(stage.node(1))?;
+    let rows = swarm::nodes(fixture.node(1))?;
     let follows = |node: &&Node| {
         let mut rows = rows.iter();
         rows.any(|[name, _, role]| name == node.name() && role == "Reachable")
     };
     let away = |node: &&Node| node.number() != tasks[0].node;
-    let mut nodes = stage.cluster.nodes.iter().filter(follows).filter(away);
-    let asked = nodes.next().context("no such manager")?;
-    Ok((tasks, asked))
+    let mut nodes = fixture.cluster.nodes.iter().filter(follows).filter(away);
+    let manager = nodes.next().context("no such manager")?;
+    Ok((tasks, manager))
 }
 
-fn end(stage: &Fixture) -> Result<()> {
-    stage.remove(&["web"])?;
-    stage.docker(&["network", "rm", "inner"])?;
+fn tear_down(fixture: &Fixture) -> Result<()> {
+    fixture.remove(&["web"])?;
+    fixture.docker(&["network", "rm", "inner"])?;
     Ok(())
 }
 
@@ -77,10 +77,10 @@ fn shell(node: &Node, script: &str) -> Result<String> {
 }
 
 /// A volume and its task on the second node, seen from the first.
-fn everywhere(fixture: &Fixture) -> Result<()> {
-    let asked = fixture.node(1);
-    let place = fixture.node(2);
-    let constraint = format!("node.hostname=={}", place.name());
+fn volumes_and_stats(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.node(1);
+    let remote = fixture.node(2);
+    let constraint = format!("node.hostname=={}", remote.name());
     let options = [
         "--constraint",
         &constraint,
@@ -88,27 +88,27 @@ fn everywhere(fixture: &Fixture) -> Result<()> {
         "type=volume,source=kept,target=/data",
     ];
     fixture.create("db", &options, "1/1")?;
-    let volumes = asked.skep(&["volume", "ls"])?;
+    let volumes = manager.skep(&["volume", "ls"])?;
     let line = volumes.lines().find(|line| line.contains("kept"));
     let line = line.with_context(|| format!("the volume is not listed:\n{volumes}"))?;
-    ensure!(line.contains(place.name()) && line.contains(" db "), "{line}");
-    let figures = asked.skep(&["stats", "--no-stream"])?;
-    let line = figures.lines().find(|line| line.contains("db.1"));
-    let line = line.with_context(|| format!("the task is not listed:\n{figures}"))?;
-    ensure!(line.contains(place.name()) && line.contains('%'), "{line}");
-    let used = asked.skep_output(&["volume", "rm", "kept"])?;
+    ensure!(line.contains(remote.name()) && line.contains(" db "), "{line}");
+    let stats = manager.skep(&["stats", "--no-stream"])?;
+    let line = stats.lines().find(|line| line.contains("db.1"));
+    let line = line.with_context(|| format!("the task is not listed:\n{stats}"))?;
+    ensure!(line.contains(remote.name()) && line.contains('%'), "{line}");
+    let used = manager.skep_output(&["volume", "rm", "kept"])?;
     ensure!(
         used.code != 0 && used.stderr.contains("volume is in use"),
         "it was removed below a task: {used:?}"
     );
     fixture.remove(&["db"])?;
-    place.docker_ok(&["volume", "inspect", "kept"])?;
+    remote.docker_ok(&["volume", "inspect", "kept"])?;
     until("the volume removed", DEFAULT_TIMEOUT, || {
         // The swarm may not have removed the container yet.
-        let removed = asked.skep_output(&["volume", "rm", "kept"])?;
+        let removed = manager.skep_output(&["volume", "rm", "kept"])?;
         Ok((removed.code == 0).then_some(()))
     })?;
-    let again = asked.skep_output(&["volume", "rm", "kept"])?;
+    let again = manager.skep_output(&["volume", "rm", "kept"])?;
     ensure!(again.stderr.contains("no node has a volume kept"), "{again:?}");
     Ok(())
 }
@@ -177,8 +177,8 @@ docker logs --tail 1 {name} 2>&1 | wc -l
     Ok(format!("{shown}\n{}", String::from_utf8_lossy(&typed.stdout)))
 }
 
-fn alike(fixture: &Fixture) -> Result<()> {
-    let (tasks, asked) = begin(fixture)?;
+fn same_from_every_manager(fixture: &Fixture) -> Result<()> {
+    let (tasks, manager) = set_up(fixture)?;
     let task = &tasks[0];
     let wanted = session(fixture.node(task.node), &task.id)?;
     for part in [
@@ -196,10 +196,10 @@ fn alike(fixture: &Fixture) -> Result<()> {
         ensure!(got == wanted, "{}:\n{got}\ninstead of\n{wanted}", node.name());
     }
     for name in [&task.name, &task.id, task.hostname()] {
-        let hostname = asked.docker_ok(&["exec", name, "hostname"])?;
+        let hostname = manager.docker_ok(&["exec", name, "hostname"])?;
         ensure!(hostname == task.hostname(), "{name}: {hostname}");
     }
-    let listed = asked.skep(&["ps"])?;
+    let listed = manager.skep(&["ps"])?;
     let row = [
         task.hostname(),
         "web.1",
@@ -210,41 +210,41 @@ fn alike(fixture: &Fixture) -> Result<()> {
     ensure!(rows.any(|words| words.eq(row)), "{listed}");
     // A task's id keeps referring to that task.
     let id = task.name.rsplit('.').next().context("no id")?;
-    let slot = asked.docker_ok(&["inspect", "--format", "{{.Slot}}", id])?;
+    let slot = manager.docker_ok(&["inspect", "--format", "{{.Slot}}", id])?;
     ensure!(slot == "1", "{slot}");
-    events(fixture, asked, task)?;
-    end(fixture)
+    events(fixture, manager, task)?;
+    tear_down(fixture)
 }
 
 /// Checks that the events on both nodes name the user, the action and the node.
-fn events(stage: &Fixture, asked: &Node, task: &TaskContainer) -> Result<()> {
-    let there = stage.node(task.node);
-    let since = shell(asked, "date +%s")?;
-    asked.docker_ok(&["exec", "web.1", "echo", "watched"])?;
-    for (node, command) in [(asked, "echo watched"), (there, "")] {
+fn events(fixture: &Fixture, manager: &Node, task: &TaskContainer) -> Result<()> {
+    let there = fixture.node(task.node);
+    let since = shell(manager, "date +%s")?;
+    manager.docker_ok(&["exec", "web.1", "echo", "watched"])?;
+    for (node, command) in [(manager, "echo watched"), (there, "")] {
         let until = shell(node, "date -d '+1 second' +%s")?;
         let filters = ["--filter", "event=access", "--since", &since, "--until", &until];
         let shown = node.docker_ok(&[&["events", "--format", "{{json .}}"], &filters[..]].concat())?;
         let mut events = shown.lines().map(serde_json::from_str::<serde_json::Value>);
-        let told = events.any(|event| {
+        let reported = events.any(|event| {
             let event = event.unwrap_or_default();
-            let said = &event["Actor"]["Attributes"];
+            let attributes = &event["Actor"]["Attributes"];
             event["Actor"]["ID"] == task.id.as_str()
-                && said["name"] == task.name.as_str()
-                && said["request"] == "exec"
-                && said["node"] == there.name()
-                && said["from"] == asked.name()
-                && said["uid"] == "0"
-                && said["command"].as_str().unwrap_or("") == command
+                && attributes["name"] == task.name.as_str()
+                && attributes["request"] == "exec"
+                && attributes["node"] == there.name()
+                && attributes["from"] == manager.name()
+                && attributes["uid"] == "0"
+                && attributes["command"].as_str().unwrap_or("") == command
         });
-        ensure!(told, "{}: {shown}", node.name());
+        ensure!(reported, "{}: {shown}", node.name());
     }
     Ok(())
 }
 
-fn much(stage: &Fixture) -> Result<()> {
-    let (_, asked) = begin(stage)?;
-    let directory: PathBuf = stage.cluster.logs().join("much");
+fn large_transfers(fixture: &Fixture) -> Result<()> {
+    let (_, manager) = set_up(fixture)?;
+    let directory: PathBuf = fixture.cluster.logs().join("much");
     std::fs::create_dir_all(&directory)?;
     let script = format!(
         r#"
@@ -260,15 +260,15 @@ rm sent back
 "#,
         directory.display()
     );
-    let begin = std::time::Instant::now();
-    shell(asked, &script)?;
-    println!("    100 MiB in and out, twice, in {:.1?}", begin.elapsed());
-    end(stage)
+    let start = std::time::Instant::now();
+    shell(manager, &script)?;
+    println!("    100 MiB in and out, twice, in {:.1?}", start.elapsed());
+    tear_down(fixture)
 }
 
-fn ended(stage: &Fixture) -> Result<()> {
-    let (tasks, asked) = begin(stage)?;
-    let error = asked.docker(&["rm", "--force", "web.1"])?.refused()?;
+fn ended(fixture: &Fixture) -> Result<()> {
+    let (tasks, manager) = set_up(fixture)?;
+    let error = manager.docker(&["rm", "--force", "web.1"])?.refused()?;
     ensure!(
         error.contains("the swarm removes its container by itself"),
         "{error}"
@@ -277,31 +277,31 @@ fn ended(stage: &Fixture) -> Result<()> {
     let script = r#"heard=$(mktemp); docker attach --no-stdin web.1 > $heard &
         until grep -q attached $heard; do kill -0 $!; docker exec web.1 sh -c 'echo attached > /proc/1/fd/1'; sleep 0.1; done
         rm $heard; docker kill web.1 > /dev/null; wait $! || echo "ended with $?""#;
-    let said = shell(asked, script)?;
-    ensure!(said == "ended with 137", "{said}");
+    let output = shell(manager, script)?;
+    ensure!(output == "ended with 137", "{output}");
     let mut id = tasks[0].id.clone();
     for command in ["stop", "restart"] {
-        id = successor(asked, &id)?;
-        asked.docker_ok(&[command, "web.1"])?;
+        id = successor(manager, &id)?;
+        manager.docker_ok(&[command, "web.1"])?;
     }
-    successor(asked, &id)?;
-    end(stage)
+    successor(manager, &id)?;
+    tear_down(fixture)
 }
 
 /// Waits until `web.1` is another container than `id`.
-fn successor(asked: &Node, id: &str) -> Result<String> {
+fn successor(manager: &Node, id: &str) -> Result<String> {
     let (next, _) = until("the next task", DEFAULT_TIMEOUT, || {
         let format = "{{.Id}} {{.State.Running}}";
-        let shown = asked.docker_ok(&["inspect", "--type", "container", "--format", format, "web.1"])?;
+        let shown = manager.docker_ok(&["inspect", "--type", "container", "--format", format, "web.1"])?;
         let next = shown.strip_suffix(" true").filter(|next| *next != id);
         Ok(Some(next.with_context(|| shown.clone())?.to_string()))
     })?;
     Ok(next)
 }
 
-fn plain(stage: &Fixture) -> Result<()> {
-    let node = stage.node(1);
-    let other = stage.node(2);
+fn plain(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let other = fixture.node(2);
     let id = node.docker_ok(&[
         "run", "--detach", "--name", "exporter", "busybox", "sleep", "1000",
     ])?;
@@ -310,12 +310,12 @@ fn plain(stage: &Fixture) -> Result<()> {
         ensure!(error.contains("No such container"), "{error}");
     }
     // A standalone container with a task's name takes precedence on its node.
-    stage.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
+    fixture.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
     node.docker_ok(&["rename", "exporter", "web.1"])?;
     let found = node.docker_ok(&["inspect", "--format", "{{.Id}}", "web.1"])?;
     ensure!(found == id, "{found}");
     node.docker_ok(&["rm", "--force", "web.1"])?;
     let found = node.docker_ok(&["inspect", "--format", "{{.Name}}", "web.1"])?;
     ensure!(found.starts_with("/web.1."), "{found}");
-    stage.remove(&["web"])
+    fixture.remove(&["web"])
 }

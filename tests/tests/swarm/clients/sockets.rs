@@ -11,10 +11,7 @@ use skep_tests::suite::Test;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
-        "a_task_that_mounts_the_docker_socket_gets_the_swarm_s",
-        mounted_socket,
-    ),
+    ("mounted_docker_socket_serves_the_swarm_api", mounted_socket),
     ("builds_copies_and_attached_streams_pass_through", streams),
 ];
 
@@ -32,14 +29,14 @@ fn docker_with_input(node: &Node, arguments: &[&str], input: &[u8]) -> Result<St
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn mounted_socket(stage: &Fixture) -> Result<()> {
+fn mounted_socket(fixture: &Fixture) -> Result<()> {
     let mount = "type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock,readonly";
-    let tasks = stage.create(
+    let tasks = fixture.create(
         "tool",
         &["--mount", mount, "--constraint", "node.hostname==node2"],
         "1/1",
     )?;
-    let node = stage.node(2);
+    let node = fixture.node(2);
     let pid = node.docker_ok(&["inspect", "--format", "{{.State.Pid}}", &tasks[0].id])?;
     let socket = format!("unix:///proc/{pid}/root/var/run/docker.sock");
     let inside = [
@@ -53,12 +50,12 @@ fn mounted_socket(stage: &Fixture) -> Result<()> {
     ];
     let services = node.exec(&inside)?.ok()?;
     ensure!(services == "tool", "{services}");
-    stage.remove(&["tool"])
+    fixture.remove(&["tool"])
 }
 
-fn streams(stage: &Fixture) -> Result<()> {
-    let node = stage.node(3);
-    let directory = stage.cluster.logs().join("build");
+fn streams(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(3);
+    let directory = fixture.cluster.logs().join("build");
     std::fs::create_dir_all(&directory)?;
     std::fs::write(directory.join("Dockerfile"), "FROM busybox\nCOPY word /word\n")?;
     std::fs::write(directory.join("word"), "built\n")?;

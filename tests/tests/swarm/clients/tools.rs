@@ -173,8 +173,8 @@ impl Drop for Running {
     }
 }
 
-fn prometheus(stage: &Fixture) -> Result<()> {
-    stage.docker(&["network", "create", "--driver", "overlay", "prom-net"])?;
+fn prometheus(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["network", "create", "--driver", "overlay", "prom-net"])?;
     let options = [
         "--replicas",
         "2",
@@ -183,8 +183,8 @@ fn prometheus(stage: &Fixture) -> Result<()> {
         "--publish",
         "18084:80",
     ];
-    stage.create("watched", &options, "2/2")?;
-    let directory = stage.cluster.logs().join("prometheus");
+    fixture.create("watched", &options, "2/2")?;
+    let directory = fixture.cluster.logs().join("prometheus");
     if directory.exists() {
         std::fs::remove_dir_all(&directory)?;
     }
@@ -193,7 +193,7 @@ fn prometheus(stage: &Fixture) -> Result<()> {
     for role in ["nodes", "services", "tasks"] {
         config.push_str(&format!(
             "- job_name: {role}\n  dockerswarm_sd_configs:\n  - host: {}\n    role: {role}\n    refresh_interval: 1s\n",
-            stage.node(1).docker_host()
+            fixture.node(1).docker_host()
         ));
     }
     let file = directory.join("prometheus.yml");
@@ -226,7 +226,7 @@ fn prometheus(stage: &Fixture) -> Result<()> {
             of("tasks")
         )
     })?;
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let found = targets
             .iter()
             .find(|labels| labels["__meta_dockerswarm_node_hostname"] == node.name());
@@ -250,9 +250,9 @@ fn prometheus(stage: &Fixture) -> Result<()> {
         service["__meta_dockerswarm_service_endpoint_port_publish_mode"] == "ingress",
         "{service}"
     );
-    stage.remove(&["watched"])?;
+    fixture.remove(&["watched"])?;
     until("removal of the network", DEFAULT_TIMEOUT, || {
-        stage.docker(&["network", "rm", "prom-net"]).map(Some)
+        fixture.docker(&["network", "rm", "prom-net"]).map(Some)
     })
     .map(|_| ())
 }

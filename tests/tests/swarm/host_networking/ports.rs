@@ -31,9 +31,9 @@ fn expect_reachable(fixture: &Fixture, port: u16) -> Result<()> {
     Ok(())
 }
 
-pub fn have_one_owner(stage: &Fixture) -> Result<()> {
+pub fn have_one_owner(fixture: &Fixture) -> Result<()> {
     const IN_USE: &str = "address already in use";
-    let node = stage.node(1);
+    let node = fixture.node(1);
     let _daemon = node.start_testbox(&["serve", "--port", "8221"])?;
     served(|| node.testbox(&["udp", "127.0.0.1:8221"]))?;
     run(node, "bridged", "-p 8222:80")?;
@@ -51,13 +51,13 @@ pub fn have_one_owner(stage: &Fixture) -> Result<()> {
             .contains(IN_USE)
             .then_some(()))
     })?;
-    stage.remove(&["taker"])?;
+    fixture.remove(&["taker"])?;
     node.restart_agent()?;
-    swarm::wait_for_nodes(node, stage.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
+    swarm::wait_for_nodes(node, fixture.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
     expect_refusal(node, "-p 0.0.0.0:8223:80", IN_USE)?;
     docker(node, "rm -f owner")?;
     run(node, "heir", "--network apps -p 8223:80")?;
-    expect_reachable(stage, 8223)
+    expect_reachable(fixture, 8223)
 }
 
 pub fn are_chosen_and_shown(fixture: &Fixture) -> Result<()> {
@@ -132,8 +132,8 @@ pub fn serve_allowed_ipv6_clients(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["limited"])
 }
 
-pub fn stay_on_the_bridge(stage: &Fixture) -> Result<()> {
-    let node = stage.node(1);
+pub fn stay_on_the_bridge(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     let expect_gateway = |container: &str, gateway: &str, port: u16| {
         let routes = docker(node, &format!("exec {container} ip route"))?;
         ensure!(
@@ -141,7 +141,7 @@ pub fn stay_on_the_bridge(stage: &Fixture) -> Result<()> {
             "{container}: {routes}"
         );
         ensure!(host_port(node, container, "80")? == port);
-        expect_reachable(stage, port)
+        expect_reachable(fixture, port)
     };
     create_network(node, "--subnet 10.83.0.0/24 project")?;
     run(node, "later", "--network project -p 8250:80")?;

@@ -13,9 +13,9 @@ fn ip(node: &Node, container: &str, command: &str) -> Result<String> {
     docker(node, &format!("exec {container} ip {command}"))
 }
 
-pub fn route_for_listed_networks(stage: &Fixture) -> Result<()> {
-    let one = stage.node(1);
-    let two = stage.node(2);
+pub fn route_for_listed_networks(fixture: &Fixture) -> Result<()> {
+    let one = fixture.node(1);
+    let two = fixture.node(2);
     for (value, reason) in [
         ("10.81.0.128/25", "network apps"),
         (&two.address().to_string(), "node node2"),
@@ -23,12 +23,12 @@ pub fn route_for_listed_networks(stage: &Fixture) -> Result<()> {
         ("fd00::/64", "IPv4"),
     ] {
         for command in ["create", "service create -d --no-resolve-image"] {
-            let error = stage.refused(&words(&format!("{command} {ADMIN} {SOURCES}={value} skep-test")))?;
+            let error = fixture.refused(&words(&format!("{command} {ADMIN} {SOURCES}={value} skep-test")))?;
             ensure!(error.contains(reason), "{error}");
         }
     }
     let options = format!("{ADMIN} {SOURCES}=172.27.1.0/24 --constraint node.hostname==node1");
-    let vpn = &stage.create("vpn", &words(&options), "1/1")?[0].id;
+    let vpn = &fixture.create("vpn", &words(&options), "1/1")?[0].id;
     let router = docker(
         one,
         &format!("inspect -f {{{{.NetworkSettings.Networks.apps.IPAddress}}}} {vpn}"),
@@ -61,5 +61,5 @@ pub fn route_for_listed_networks(stage: &Fixture) -> Result<()> {
     docker(one, "service update -d --label-rm skep.network.sources vpn")?;
     one.wait_until_all_applied()?;
     expect_closed(one, vpn, "10.81.0.102")?;
-    stage.remove(&["vpn"])
+    fixture.remove(&["vpn"])
 }

@@ -45,10 +45,10 @@ pub fn remove_services(side: &TestSwarm) -> Result<()> {
 
 /// Kills the node, and waits until it is completely dead. Returns the time of the kill.
 fn kill(node: &Node) -> Result<Instant> {
-    let begin = Instant::now();
+    let start = Instant::now();
     node.kill_now()?;
-    until("the end of the node", begin, || Ok(!node.is_alive()))?;
-    Ok(begin)
+    until("the end of the node", start, || Ok(!node.is_alive()))?;
+    Ok(start)
 }
 
 /// Kills the leader, and returns the seconds until another manager accepts a write.
@@ -56,8 +56,8 @@ pub fn leader_to_write(side: &TestSwarm) -> Result<f64> {
     side.ensure_healthy()?;
     let leader = side.leader()?;
     let other = side.follower()?;
-    let begin = kill(leader)?;
-    let took = until("a write elsewhere", begin, || {
+    let start = kill(leader)?;
+    let took = until("a write elsewhere", start, || {
         write(other, &unique_name()?).map(|()| true)
     })?;
     side.ensure_healthy()?;
@@ -70,8 +70,8 @@ fn killed_to_running(side: &TestSwarm, pick: fn(&TestSwarm) -> Result<&Node>) ->
     side.create("web", side.size.replicas)?;
     side.wait_converged("web", side.size.replicas, Instant::now())?;
     let victim = pick(side)?;
-    let begin = kill(victim)?;
-    let took = until("its tasks elsewhere", begin, || {
+    let start = kill(victim)?;
+    let took = until("its tasks elsewhere", start, || {
         Ok(side.running("web")?.len() == side.size.replicas)
     })?;
     side.ensure_healthy()?;
@@ -100,8 +100,8 @@ pub fn cut_to_ready(side: &TestSwarm) -> Result<f64> {
     let down = until("the node to be Down", Instant::now(), || Ok(state()? == "down"));
     cut.heal()?;
     down?;
-    let begin = Instant::now();
-    let took = until("the node to be Ready", begin, || Ok(state()? == "ready"))?;
+    let start = Instant::now();
+    let took = until("the node to be Ready", start, || Ok(state()? == "ready"))?;
     side.ensure_healthy()?;
     Ok(took.as_secs_f64())
 }
@@ -143,18 +143,18 @@ pub fn leader_restart_refusals(side: &TestSwarm) -> Result<f64> {
 
 /// Writes for `period`, and then until a write is accepted. Returns the number of refused writes.
 fn count_refusals(node: &Node, period: Duration, interval: Duration) -> Result<u32> {
-    let begin = Instant::now();
+    let start = Instant::now();
     let mut refused = 0;
     wait::every(interval, "an accepted write", period + TIMEOUT, || {
         write(node, &unique_name()?).inspect_err(|_| refused += 1)?;
-        Ok((begin.elapsed() >= period).then_some(()))
+        Ok((start.elapsed() >= period).then_some(()))
     })?;
     Ok(refused)
 }
 
 fn other_node<'a>(side: &'a TestSwarm, node: &Node) -> Result<&'a Node> {
-    let mut living = side.cluster.live_nodes();
-    living
+    let mut live_nodes = side.cluster.live_nodes();
+    live_nodes
         .find(|other| other.number() != node.number())
         .context("no other node")
 }

@@ -42,7 +42,7 @@ fn docker_run(side: &TestSwarm, count: usize) -> Result<f64> {
         let ids = runs.map(|_| node.engine(&["run", "-d", "skep-test"])?.ok());
         Ok((node, ids.collect::<Result<Vec<String>>>()?))
     };
-    let begin = Instant::now();
+    let start = Instant::now();
     let started = std::thread::scope(|scope| {
         let runs = Vec::from_iter((0..threads).map(|thread| scope.spawn(move || run(thread))));
         let joined = runs
@@ -50,7 +50,7 @@ fn docker_run(side: &TestSwarm, count: usize) -> Result<f64> {
             .map(|run| run.join().map_err(|_| anyhow!("panicked"))?);
         joined.collect::<Result<Vec<(&Node, Vec<String>)>>>()
     })?;
-    let took = begin.elapsed();
+    let took = start.elapsed();
     for (node, ids) in started {
         let ids = ids.iter().map(String::as_str);
         node.engine(&Vec::from_iter(["rm", "-f"].into_iter().chain(ids)))?
@@ -64,7 +64,7 @@ pub fn first_container(side: &TestSwarm) -> Result<f64> {
     let cluster = side.standalone_node()?;
     let node = cluster.node(1);
     let address = node.address().to_string();
-    let begin = Instant::now();
+    let start = Instant::now();
     node.docker_ok(&["swarm", "init", "--advertise-addr", &address])?;
     node.docker_ok(&[
         "network",
@@ -75,14 +75,14 @@ pub fn first_container(side: &TestSwarm) -> Result<f64> {
         "first",
     ])?;
     node.docker_ok(&["run", "--rm", "--network", "first", "skep-test", "sh", "-c", ":"])?;
-    Ok(seconds(begin.elapsed()))
+    Ok(seconds(start.elapsed()))
 }
 
 /// Measures the time from `service create` until all six replicas run.
 pub fn create(side: &TestSwarm) -> Result<f64> {
-    let begin = Instant::now();
+    let start = Instant::now();
     side.create("web", side.size.replicas)?;
-    let took = side.wait_converged("web", side.size.replicas, begin)?;
+    let took = side.wait_converged("web", side.size.replicas, start)?;
     side.remove("web")?;
     Ok(seconds(took))
 }
@@ -96,10 +96,10 @@ pub fn remove(side: &TestSwarm) -> Result<f64> {
 fn scale(side: &TestSwarm, from: usize, to: usize) -> Result<f64> {
     side.create("web", from)?;
     side.wait_converged("web", from, Instant::now())?;
-    let begin = Instant::now();
+    let start = Instant::now();
     side.any_node()?
         .docker_ok(&["service", "scale", "--detach", &format!("web={to}")])?;
-    let took = side.wait_converged("web", to, begin)?;
+    let took = side.wait_converged("web", to, start)?;
     side.remove("web")?;
     Ok(seconds(took))
 }
@@ -117,7 +117,7 @@ pub fn update(side: &TestSwarm) -> Result<f64> {
     side.create("web", side.size.replicas)?;
     side.wait_converged("web", side.size.replicas, Instant::now())?;
     let old = side.running("web")?;
-    let begin = Instant::now();
+    let start = Instant::now();
     side.any_node()?.docker_ok(&[
         "service",
         "update",
@@ -127,7 +127,7 @@ pub fn update(side: &TestSwarm) -> Result<f64> {
         "NEW=1",
         "web",
     ])?;
-    let took = until("six new tasks", begin, || {
+    let took = until("six new tasks", start, || {
         let now = side.running("web")?;
         let new = now.len() == side.size.replicas && now.iter().all(|container| !old.contains(container));
         Ok(new && side.running_task_count("web")? == side.size.replicas)
@@ -141,9 +141,9 @@ pub fn replace(side: &TestSwarm) -> Result<f64> {
     side.create("web", side.size.replicas)?;
     side.wait_converged("web", side.size.replicas, Instant::now())?;
     let (number, id) = side.running("web")?.into_iter().next().context("no container")?;
-    let begin = Instant::now();
+    let start = Instant::now();
     side.cluster.node(number).engine(&["kill", &id])?.ok()?;
-    let took = until("the replacement", begin, || {
+    let took = until("the replacement", start, || {
         let now = side.running("web")?;
         Ok(now.len() == side.size.replicas && now.iter().all(|(_, other)| *other != id))
     })?;
@@ -153,9 +153,9 @@ pub fn replace(side: &TestSwarm) -> Result<f64> {
 
 /// Measures the creation of 120 tasks, 40 on each node.
 pub fn create_many(side: &TestSwarm) -> Result<f64> {
-    let begin = Instant::now();
+    let start = Instant::now();
     side.create("many", side.size.many)?;
-    let took = side.wait_converged("many", side.size.many, begin)?;
+    let took = side.wait_converged("many", side.size.many, start)?;
     side.remove("many")?;
     Ok(seconds(took))
 }
@@ -164,9 +164,9 @@ pub fn create_many(side: &TestSwarm) -> Result<f64> {
 /// them take to start.
 pub fn create_thousand(side: &TestSwarm) -> Result<f64> {
     let side = side.new_temporary()?;
-    let begin = Instant::now();
+    let start = Instant::now();
     side.create("crowd", side.size.huge)?;
-    let took = until_within("the first of 1,000 tasks", begin, HUGE_SERVICE_TIMEOUT, || {
+    let took = until_within("the first of 1,000 tasks", start, HUGE_SERVICE_TIMEOUT, || {
         std::thread::sleep(SLOW_POLL_INTERVAL);
         Ok(side.running_task_count("crowd")? >= side.size.huge_awaited)
     })?;
@@ -180,9 +180,9 @@ fn list(side: &TestSwarm, pick: fn(&TestSwarm) -> Result<&Node>) -> Result<f64> 
     let node = pick(side)?;
     let mut times = Vec::new();
     for _ in 0..side.size.requests {
-        let begin = Instant::now();
+        let start = Instant::now();
         let listed = api::get(node, "/services")?;
-        times.push(begin.elapsed());
+        times.push(start.elapsed());
         ensure!(
             listed.as_array().is_some_and(|all| all.len() == side.size.listed),
             "{listed}"

@@ -104,11 +104,11 @@ fn run(side: &TestSwarm) -> Result<OverloadResults> {
 /// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of
 /// failed commands.
 fn send_commands(side: &TestSwarm, period: Duration) -> Result<(Vec<f64>, u32)> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let mut times = Vec::new();
     let mut failures = 0;
     for (number, node) in side.cluster.nodes.iter().cycle().enumerate() {
-        if begin.elapsed() > period && number >= side.cluster.nodes.len() {
+        if started.elapsed() > period && number >= side.cluster.nodes.len() {
             break;
         }
         let start = Instant::now();

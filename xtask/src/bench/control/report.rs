@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goals_are_held_against_what_they_name() {
+    fn goals_compare_ratio_or_absolute_value() {
         assert_eq!(is_goal_met(Goal::Ratio(0.9), Some(0.9), Some(100.0)), Some(true));
         assert_eq!(is_goal_met(Goal::Ratio(0.9), Some(0.91), Some(0.0)), Some(false));
         assert_eq!(is_goal_met(Goal::Ratio(0.9), None, Some(0.0)), None);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_of_pairs() {
+    fn ratios_are_computed_pairwise() {
         let row = |swarm, skep| Row {
             metric: "a",
             swarm,

@@ -95,8 +95,10 @@ impl TestSwarm {
 
     pub fn follower(&self) -> Result<&Node> {
         let leader = self.leader()?.number();
-        let mut living = self.cluster.live_nodes();
-        living.find(|node| node.number() != leader).context("no follower")
+        let mut live_nodes = self.cluster.live_nodes();
+        live_nodes
+            .find(|node| node.number() != leader)
+            .context("no follower")
     }
 
     /// Creates a detached service without a restart delay. Retries on errors, because Docker's Swarm mode may
@@ -150,8 +152,8 @@ impl TestSwarm {
 
     /// Waits until exactly `replicas` containers run and the managers know it. Returns the time since
     /// `begin`.
-    pub fn wait_converged(&self, service: &str, replicas: usize, begin: Instant) -> Result<Duration> {
-        until(&format!("{service} at {replicas}"), begin, || {
+    pub fn wait_converged(&self, service: &str, replicas: usize, start: Instant) -> Result<Duration> {
+        until(&format!("{service} at {replicas}"), start, || {
             Ok(self.running_task_count(service)? == replicas && self.running(service)?.len() == replicas)
         })
     }
@@ -159,9 +161,9 @@ impl TestSwarm {
     /// Removes the service, and waits until its last container has stopped. Returns the time since the
     /// request.
     pub fn remove(&self, service: &str) -> Result<Duration> {
-        let begin = Instant::now();
+        let start = Instant::now();
         self.any_node()?.docker_ok(&["service", "rm", service])?;
-        until(&format!("removal of {service}"), begin, || {
+        until(&format!("removal of {service}"), start, || {
             Ok(self.running(service)?.is_empty())
         })
     }
@@ -187,23 +189,23 @@ fn build(label: &str, nodes: usize, binary: Option<&PathBuf>) -> Result<Cluster>
 }
 
 /// Polls until `done` returns true, and returns the time since `begin`. An error from `done` means "not yet".
-pub fn until(what: &str, begin: Instant, done: impl FnMut() -> Result<bool>) -> Result<Duration> {
-    until_within(what, begin, TIMEOUT, done)
+pub fn until(what: &str, start: Instant, done: impl FnMut() -> Result<bool>) -> Result<Duration> {
+    until_within(what, start, TIMEOUT, done)
 }
 
 /// Like [`until`], but with a custom timeout.
 pub fn until_within(
     what: &str,
-    begin: Instant,
+    start: Instant,
     timeout: Duration,
     mut done: impl FnMut() -> Result<bool>,
 ) -> Result<Duration> {
     loop {
         let result = done();
         if let Ok(true) = result {
-            return Ok(begin.elapsed());
+            return Ok(start.elapsed());
         }
-        if begin.elapsed() > timeout {
+        if start.elapsed() > timeout {
             match result {
                 Err(error) => bail!("{what}: not within {timeout:?}; last: {error:#}"),
                 Ok(_) => bail!("{what}: not within {timeout:?}"),

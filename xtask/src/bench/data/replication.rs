@@ -69,7 +69,7 @@ pub fn measure(
     interval: Duration,
 ) -> Result<ReplicationResults> {
     let without_copy = cpu_usage(source, interval / 2)?;
-    let began = Instant::now();
+    let start = Instant::now();
     manager.skep(&[
         "volume",
         "replication",
@@ -78,7 +78,7 @@ pub fn measure(
         &format!("{}s", interval.as_secs()),
     ])?;
     let (first, _) = next_recovery_point(manager, 0.0)?;
-    let first_copy = began.elapsed().as_secs_f64();
+    let first_copy = start.elapsed().as_secs_f64();
     let (second, _) = next_recovery_point(manager, first)?;
     let idle = cpu_usage(source, interval)?;
 

@@ -1,4 +1,4 @@
-//! Stands in for a node's agent, and sends the routes to the gateway. The messages are in
+//! Mocks a node's agent, and sends the routes to the gateway. The messages are in
 //! `ingress/gateway/src/feed.rs`.
 
 use std::io::{BufRead, BufReader, Write};

@@ -70,10 +70,10 @@ impl Row {
     }
 }
 
-fn values(rows: &[Row], figure: &str, side: &str) -> Vec<f64> {
+fn values(rows: &[Row], metric: &str, side: &str) -> Vec<f64> {
     let rows = rows
         .iter()
-        .filter(|row| (row.metric, row.proxy) == (figure, side));
+        .filter(|row| (row.metric, row.proxy) == (metric, side));
     rows.map(|row| row.value).collect()
 }
 
@@ -93,21 +93,21 @@ pub fn build(rows: &[Row]) -> Report {
     let [gateway, peers @ ..] = PROXIES;
     let measured = ALL
         .iter()
-        .filter(|figure| !values(rows, figure.name, gateway).is_empty());
-    let ratios = measured.clone().map(|figure| {
-        let cells = peers.iter().zip(figure.goals).map(|(peer, goal)| {
-            let ratio = ratio(rows, [figure.name, gateway], [figure.name, peer]);
+        .filter(|metric| !values(rows, metric.name, gateway).is_empty());
+    let ratios = measured.clone().map(|metric| {
+        let cells = peers.iter().zip(metric.goals).map(|(peer, goal)| {
+            let ratio = ratio(rows, [metric.name, gateway], [metric.name, peer]);
             format!(
                 "|{} {}",
                 format_ratio(ratio),
                 goal.map_or("", |_| verdict(goal, ratio))
             )
         });
-        format!("{}{}", figure.name, cells.collect::<String>())
+        format!("{}{}", metric.name, cells.collect::<String>())
     });
-    let medians = measured.map(|figure| {
-        let cells = PROXIES.map(|side| format_median(median(&values(rows, figure.name, side))));
-        format!("{}|{}|{}", figure.name, figure.unit, cells.join("|"))
+    let medians = measured.map(|metric| {
+        let cells = PROXIES.map(|side| format_median(median(&values(rows, metric.name, side))));
+        format!("{}|{}|{}", metric.name, metric.unit, cells.join("|"))
     });
     let mut paragraphs = vec![
         table(&peers.map(|peer| format!("|{gateway} / {peer}")).concat(), ratios),
@@ -166,14 +166,14 @@ fn gateway_only_goals(rows: &[Row]) -> Vec<String> {
 }
 
 fn json(rows: &[Row]) -> Value {
-    let figures = ALL.iter().map(|figure| {
+    let metrics = ALL.iter().map(|metric| {
         let sides = PROXIES
             .iter()
-            .zip([None].into_iter().chain(figure.goals))
+            .zip([None].into_iter().chain(metric.goals))
             .map(|(side, goal)| {
-                let ratio = ratio(rows, [figure.name, PROXIES[0]], [figure.name, side]);
+                let ratio = ratio(rows, [metric.name, PROXIES[0]], [metric.name, side]);
                 let entry = json!({
-                    "values": values(rows, figure.name, side),
+                    "values": values(rows, metric.name, side),
                     "gateway_to_it": ratio.map(interval_json),
                     "goal": goal.map(describe),
                     "met": verdict(goal, ratio),
@@ -181,9 +181,9 @@ fn json(rows: &[Row]) -> Value {
                 ((*side).to_string(), entry)
             });
         let sides = sides.collect::<serde_json::Map<_, _>>();
-        json!({"figure": figure.name, "unit": figure.unit, "sides": sides})
+        json!({"figure": metric.name, "unit": metric.unit, "sides": sides})
     });
-    figures.collect()
+    metrics.collect()
 }
 
 #[cfg(test)]
@@ -191,14 +191,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_work_has_its_figure() {
+    fn every_workload_has_a_metric() {
         for work in workload::ALL {
-            assert!(ALL.iter().any(|figure| figure.name == work.name), "{}", work.name);
+            assert!(ALL.iter().any(|metric| metric.name == work.name), "{}", work.name);
         }
     }
 
     #[test]
-    fn ratios_are_of_the_same_round() {
+    fn ratios_compare_values_of_same_round() {
         let rows: Vec<Row> = [
             ("gateway", 100.0),
             ("HAProxy", 200.0),

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_process_works_and_what_its_children_work_is_counted() {
+    fn cpu_time_includes_children() {
         // An idle shell with a busy child. The test's own process is no use here, because the children of
         // other tests come and go.
         let script = "sh -c 'for n in $(seq 20000); do :; done; echo $$; read line'; true";
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_kind_are_added() {
+    fn sums_lines_with_same_key() {
         let text = "Rss: 9 kB\nShared_Clean:  1 kB\nShared_Dirty: 2 kB\nPrivate_Clean: 4 kB\n";
         assert_eq!((sum_kib(text, "Shared_"), sum_kib(text, "Private_")), (3.0, 4.0));
     }

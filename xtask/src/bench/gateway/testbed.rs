@@ -187,15 +187,15 @@ impl Testbed {
         let mut client = workload.client_args(seconds, self.smoke);
         client.push(group.url(index, workload.is_tls, workload.path));
         let before = group.cpu_time(index)?;
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut count = 0;
-        while count == 0 || begin.elapsed() < Duration::from_secs(seconds) {
+        while count == 0 || start.elapsed() < Duration::from_secs(seconds) {
             count += parse_response_count(&self.run_client(&client)?)
                 .with_context(|| format!("{}, {}", PROXIES[index], workload.name))?;
         }
         Ok(Sample {
             responses: count,
-            elapsed: begin.elapsed(),
+            elapsed: start.elapsed(),
             cpu: group.cpu_time(index)?.saturating_sub(before),
         })
     }

@@ -143,7 +143,7 @@ mod tests {
         "    Req/Sec   133.00     26.29   196.00     87.50%\n  133 requests in 1.02s, 11.43KB read\n";
 
     #[test]
-    fn both_clients_are_understood() {
+    fn parses_output_of_both_clients() {
         assert_eq!(parse_response_count(WRK).unwrap(), 133);
         let output = "requests: 16927 total, 16959 started, 16927 done, 16927 succeeded, 0 failed, 0 errored, 0 timeout\n\
              status codes: 16927 2xx, 0 3xx, 0 4xx, 0 5xx\n";
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_no_answers() {
+    fn errors_do_not_count_as_responses() {
         assert!(parse_response_count(&format!("{WRK}  Non-2xx or 3xx responses: 1\n")).is_err());
         assert!(
             parse_response_count(&format!(

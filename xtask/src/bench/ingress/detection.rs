@@ -71,7 +71,7 @@ pub fn takeover_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Opti
         let changes = parse_active_nodes(&read_log(node)?);
         let mut changes = changes
             .iter()
-            .filter(|(at_ms, holder)| *at_ms >= killed_ms && *holder != dead);
+            .filter(|(at_ms, active)| *at_ms >= killed_ms && *active != dead);
         let own = changes.next().map(|(at_ms, _)| at_ms - killed_ms);
         first = first.into_iter().chain(own).min();
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_read_from_the_log_and_nothing_else_is() {
+    fn parses_only_marks_from_log() {
         let log = "2026-11-24T10:00:00.500000Z  INFO skep_failover::io::probe_handle: peer mark changed node=3 alive=false\n\
                    2026-11-24T10:00:01.000000Z  INFO skep_network::reconciler: node marked node=3 alive=false\n\
                    not a line of a log\n";
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_are_read_from_the_log_and_nobody_is_none() {
+    fn parses_active_nodes_from_log() {
         let log = "2026-11-24T10:00:00.500000Z  INFO p: holder of a floating IP address=1 holder=None reason=x\n\
                    2026-11-24T10:00:00.900000Z  INFO p: holder of a floating IP address=1 holder=Some(2) reason=x\n";
         let known = parse_active_nodes(log);

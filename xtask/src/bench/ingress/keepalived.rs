@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priorities_fall_with_the_number_and_both_intervals_are_there() {
+    fn config_has_descending_priorities_and_both_intervals() {
         let first = configuration(1);
         assert!(first.contains("priority 249") && configuration(3).contains("priority 247"));
         assert!(first.contains("advert_int 1\n") && first.contains("advert_int 0.1\n"));

@@ -140,9 +140,9 @@ pub fn build(rows: &[Row], stress: &Value) -> Report {
 /// Summarizes all rows with this name as one table row.
 fn table_row(rows: &[Row], name: &str) -> String {
     let rows = rows.iter().filter(|row| row.name == name);
-    let sum = |figure: fn(&Row) -> usize| rows.clone().map(figure).sum::<usize>();
-    let times = |figure: fn(&Row) -> Option<f64>| {
-        format_summary(summarize(&rows.clone().filter_map(figure).collect::<Vec<_>>()))
+    let sum = |metric: fn(&Row) -> usize| rows.clone().map(metric).sum::<usize>();
+    let times = |metric: fn(&Row) -> Option<f64>| {
+        format_summary(summarize(&rows.clone().filter_map(metric).collect::<Vec<_>>()))
     };
     let kills = rows.clone().count();
     format!(
@@ -170,11 +170,11 @@ fn format_summary(summary: Option<Summary>) -> String {
 }
 
 fn summary(rows: &[Row], name: &str) -> Value {
-    let stats = |figure: fn(&Row) -> Option<f64>| {
+    let stats = |metric: fn(&Row) -> Option<f64>| {
         let values: Vec<f64> = rows
             .iter()
             .filter(|row| row.name == name)
-            .filter_map(figure)
+            .filter_map(metric)
             .collect();
         summarize(&values)
             .map(|all| json!({"count": all.count, "p50": all.p50, "p99": all.p99, "max": all.max}))
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_a_name_are_one_line() {
+    fn rows_with_same_name_are_merged() {
         let rows = [row("a", 300.0, 0), row("b", 3000.0, 5), row("a", 500.0, 1)];
         let table = build(&rows, &Value::Null).paragraphs.remove(0);
         assert_eq!(table.lines().count(), 3);

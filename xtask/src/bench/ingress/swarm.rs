@@ -136,7 +136,7 @@ impl Swarm {
     fn create_service(&self, name: &str, placement: &[&str], port: u16) -> Result<()> {
         let tcp = format!("{port}:80");
         let udp = format!("{port}:80/udp");
-        let begin = ["service", "create", "--detach", "--name", name];
+        let prefix = ["service", "create", "--detach", "--name", name];
         let end = [
             "--publish",
             &tcp,
@@ -147,7 +147,7 @@ impl Swarm {
             "--no-resolve-image",
             "skep-test",
         ];
-        let arguments = [&begin[..], placement, &end[..]].concat();
+        let arguments = [&prefix[..], placement, &end[..]].concat();
         self.cluster.node(1).docker_ok(&arguments)?;
         Ok(())
     }
@@ -296,7 +296,7 @@ impl Swarm {
         } else {
             TRAFFIC_DURATION
         };
-        let began = Instant::now();
+        let start = Instant::now();
         let generator = Traffic::start(&self.cluster.client, FLOATING_IP, port, duration)?;
         std::thread::sleep(KILL_DELAY);
         if scaled {
@@ -308,7 +308,7 @@ impl Swarm {
             .into_iter()
             .filter(|task| task.node != victim.number())
             .collect();
-        let left = duration.saturating_sub(began.elapsed());
+        let left = duration.saturating_sub(start.elapsed());
         ensure!(
             self.smoke || left > MIN_DURATION_AFTER_KILL,
             "only {left:.1?} of watching are left before the kill: the machine is too slow"

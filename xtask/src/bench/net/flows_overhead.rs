@@ -1,5 +1,5 @@
 //! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy
-//! machine, this figure is more reliable than throughput. See `ebpf/programs/tests/ebpf/figures.rs` for the
+//! machine, this metric is more reliable than throughput. See `ebpf/programs/tests/ebpf/benchmarks.rs` for the
 //! measurement itself.
 
 use anyhow::Result;
@@ -26,7 +26,7 @@ pub struct Cost {
 }
 
 pub fn run(smoke: bool) -> Result<Vec<Cost>> {
-    measure("figures::what_watching_costs", smoke)
+    measure("benchmarks::flow_monitor_cost", smoke)
 }
 
 /// Returns each packet kind in order of appearance, with its time without a reader and the time that a reader
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_added_is_of_the_same_moment() {
+    fn overhead_is_computed_pairwise() {
         let cost = |unwatched, watched| Cost {
             packets: "call".to_string(),
             unwatched,

@@ -1,5 +1,5 @@
 //! Shows the eBPF programs' time per packet, with few and with many services, and compares it with the goals.
-//! `ebpf/programs/tests/ebpf/figures.rs` takes the measurement.
+//! `ebpf/programs/tests/ebpf/benchmarks.rs` takes the measurement.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub struct Cost {
 }
 
 pub fn run(smoke: bool) -> Result<Vec<Cost>> {
-    measure("figures::what_a_packet_costs", smoke)
+    measure("benchmarks::packet_cost", smoke)
 }
 
 /// Runs an eBPF test that measures with BPF_PROG_TEST_RUN, because only those tests can fill the tables by
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_is_of_the_same_round() {
+    fn growth_compares_values_of_same_round() {
         let cost = |services, ns| Cost {
             services,
             program: "from_uplink".to_string(),

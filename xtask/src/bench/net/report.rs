@@ -33,11 +33,11 @@ struct MetricResults<'a> {
 
 fn metric_results<'a>(comparison: &'a Comparison, rows: &'a [Row]) -> Vec<MetricResults<'a>> {
     let all = comparison.workloads.iter().flat_map(|work| {
-        let figures = work.metrics.iter();
-        figures.map(move |figure| MetricResults {
+        let metrics = work.metrics.iter();
+        metrics.map(move |metric| MetricResults {
             comparison,
             workload: work,
-            metric: figure,
+            metric,
             rows,
         })
     });

@@ -76,8 +76,8 @@ pub fn map_memory(node: &Node) -> Result<Measurement> {
     })
 }
 
-pub fn format_table(figures: &[Measurement]) -> String {
-    let lines = figures.iter().map(|Measurement { name, value, bound }| {
+pub fn format_table(measurements: &[Measurement]) -> String {
+    let lines = measurements.iter().map(|Measurement { name, value, bound }| {
         format!(
             "{name}|{value:.1}|{}",
             goal_cells(Some(*bound), median(&[*value]))

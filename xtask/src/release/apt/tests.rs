@@ -1,4 +1,4 @@
-//! Tests the repository with the real apt and GnuPG. Both keep all their state in a temporary folder.
+//! Tests the repository with the real apt and GnuPG. Both keep all their state in a temporary directory.
 
 use std::fs;
 
@@ -12,42 +12,42 @@ const PACKAGE: &str = "skep_1.2.3_amd64.deb";
 
 /// A signing key, a small package, and the configuration of an apt that knows only the repository in
 /// `served`.
-struct Lab {
-    folder: TempDir,
+struct Fixture {
+    dir: TempDir,
     key: TestKey,
 }
 
-impl Lab {
+impl Fixture {
     fn new() -> Result<Self> {
-        let lab = Self {
-            folder: TempDir::new()?,
+        let fixture = Self {
+            dir: TempDir::new()?,
             key: TestKey::new()?,
         };
-        let root = lab.folder.path().display();
+        let root = fixture.dir.path().display();
         let control = "Package: skep\nVersion: 1.2.3\nArchitecture: amd64\nMaintainer: a@example.org\nDescription: test\n";
-        write(&lab.path("package/DEBIAN/control"), control)?;
+        write(&fixture.path("package/DEBIAN/control"), control)?;
         let mut build = Command::new("dpkg-deb");
         tool::run(
             build
                 .args(["--nocheck", "--build"])
-                .arg(lab.path("package"))
-                .arg(lab.path(PACKAGE)),
+                .arg(fixture.path("package"))
+                .arg(fixture.path(PACKAGE)),
         )?;
 
         let source = format!("deb [signed-by={root}/served/skep.asc] copy:{root}/served/apt stable main\n");
-        write(&lab.path("etc/apt/sources.list"), &source)?;
+        write(&fixture.path("etc/apt/sources.list"), &source)?;
         let settings = format!(
             "Dir \"{root}\"; APT::Architecture amd64; APT::Architectures \"amd64,arm64\"; APT::Sandbox::User root;\n"
         );
-        write(&lab.path("apt.conf"), &settings)?;
-        for folder in ["var/lib/apt/lists", "var/cache/apt", "downloads"] {
-            fs::create_dir_all(lab.path(folder))?;
+        write(&fixture.path("apt.conf"), &settings)?;
+        for subdir in ["var/lib/apt/lists", "var/cache/apt", "downloads"] {
+            fs::create_dir_all(fixture.path(subdir))?;
         }
-        Ok(lab)
+        Ok(fixture)
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn publish(&self, name: &str) -> Result<()> {
@@ -82,24 +82,24 @@ impl Lab {
 
 #[test]
 #[ignore = "needs apt and GnuPG"]
-fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
-    let lab = Lab::new()?;
-    lab.publish("served")?;
+fn apt_accepts_package_and_rejects_tampered_files() -> Result<()> {
+    let fixture = Fixture::new()?;
+    fixture.publish("served")?;
     let update = ["update", "--error-on=any"];
     let download = ["download", "skep"];
 
-    let output = lab.refusal("dists/stable/InRelease", "Skep", &update)?;
+    let output = fixture.refusal("dists/stable/InRelease", "Skep", &update)?;
     assert!(output.contains("is not signed"), "{output}");
-    let output = lab.refusal("dists/stable/main/binary-amd64/Packages", "test", &update)?;
+    let output = fixture.refusal("dists/stable/main/binary-amd64/Packages", "test", &update)?;
     assert!(output.contains("Hash Sum mismatch"), "{output}");
-    lab.apt(&update)?;
+    fixture.apt(&update)?;
 
-    let output = lab.refusal(&format!("pool/{PACKAGE}"), "debian-binary", &download)?;
+    let output = fixture.refusal(&format!("pool/{PACKAGE}"), "debian-binary", &download)?;
     assert!(output.contains("Hash Sum mismatch"), "{output}");
-    lab.apt(&download)?;
+    fixture.apt(&download)?;
     assert_eq!(
-        fs::read(lab.path("downloads").join(PACKAGE))?,
-        fs::read(lab.path(PACKAGE))?
+        fs::read(fixture.path("downloads").join(PACKAGE))?,
+        fs::read(fixture.path(PACKAGE))?
     );
     Ok(())
 }
@@ -107,19 +107,19 @@ fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
 #[test]
 #[ignore = "needs apt and GnuPG"]
 fn the_repository_carries_only_the_time_of_the_release() -> Result<()> {
-    let lab = Lab::new()?;
-    lab.publish("first")?;
-    lab.publish("second")?;
+    let fixture = Fixture::new()?;
+    fixture.publish("first")?;
+    fixture.publish("second")?;
     tool::run(
         Command::new("diff")
             .arg("-r")
-            .arg(lab.path("first"))
-            .arg(lab.path("second")),
+            .arg(fixture.path("first"))
+            .arg(fixture.path("second")),
     )?;
     // Two runs within one second would be equal with the real time, too.
-    let signed = lab.path("first/apt/dists/stable/InRelease");
+    let signed = fixture.path("first/apt/dists/stable/InRelease");
     assert!(tool::read(&signed)?.contains("Date: Tue, 14 Nov 2023 22:13:20 +0000"));
-    let status = tool::run(lab.key.gpg().args(["--status-fd=1", "--verify"]).arg(signed))?;
+    let status = tool::run(fixture.key.gpg().args(["--status-fd=1", "--verify"]).arg(signed))?;
     assert!(
         status.contains(&format!(" 2023-11-14 {SIGNATURE_TIME} ")),
         "{status}"

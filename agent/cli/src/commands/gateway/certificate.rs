@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_order_says_why_and_when_it_is_tried_again() {
+    fn failed_order_shows_error_and_retry_time() {
         let row = CertificateRow {
             names: vec!["a.example.com".into()],
             title: "a.example.com".into(),

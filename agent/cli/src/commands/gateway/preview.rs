@@ -44,7 +44,7 @@ pub fn check_constraint(settings: &Labels, config: &GatewayConfig) -> anyhow::Re
     if values.len() > 1 && !is_chosen(settings) && !is_chosen(&config.feed.settings) {
         let values = Vec::from_iter(values).join(", ");
         bail!(
-            "services have different values of traefik.constraint-label ({values}): say by --constraint which of them to serve"
+            "services have different values of traefik.constraint-label ({values}): select one with --constraint"
         );
     }
     Ok(())
@@ -71,7 +71,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
         .collect();
     let plain = (!plain.is_empty()).then(|| {
         format!(
-            "These routers answer HTTP only, because they have neither `entrypoints` nor `tls`: {}\n\
+            "These routers serve only HTTP, because they have neither `entrypoints` nor `tls`: {}\n\
              If Traefik's own settings gave them HTTPS, add the label traefik.http.routers.NAME.tls=true.",
             Vec::from_iter(plain).join(", ")
         )

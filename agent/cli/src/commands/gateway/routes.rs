@@ -51,7 +51,7 @@ pub enum MiddlewareCommand {
     },
     /// List the middlewares
     Ls(Output),
-    /// Remove a middleware. Routers that name it answer 503 from then on
+    /// Remove a middleware. Routers that use it return 503 from then on
     Rm { name: String },
 }
 
@@ -182,12 +182,12 @@ fn explain(router: &Router, request: &Request<'_>) {
     say!("router      {}", router.name);
     say!("service     {}", router.target.service);
     if let Some(reason) = &router.closed {
-        say!("answer      503: {reason}");
+        say!("response    503: {reason}");
         return;
     }
     match router.chain.start().next(request, Duration::ZERO) {
         Step::Reply(reply) => {
-            say!("answer      {} by a middleware", reply.status);
+            say!("response    {} by a middleware", reply.status);
             for (name, value) in &reply.headers {
                 say!(
                     "            {name}: {}",
@@ -196,8 +196,8 @@ fn explain(router: &Router, request: &Request<'_>) {
             }
         }
         Step::Subrequest(subrequest) => match &subrequest.host {
-            Some(host) => say!("asks first  {} ({})", subrequest.uri, host.meant),
-            None => say!("asks first  {}", subrequest.uri),
+            Some(host) => say!("subrequest  {} ({})", subrequest.uri, host.meant),
+            None => say!("subrequest  {}", subrequest.uri),
         },
         Step::Forward(changes) => {
             if let Some(path) = &changes.path_and_query {
@@ -205,7 +205,7 @@ fn explain(router: &Router, request: &Request<'_>) {
             }
             let tasks = &router.target.backends;
             if tasks.is_empty() {
-                say!("answer      503: no task of the service runs");
+                say!("response    503: no task of the service runs");
             }
             for task in tasks {
                 say!(

@@ -41,7 +41,7 @@ fn format_stats(rows: Vec<Row>) -> String {
             format_size(row.sent_bytes),
         ]);
     }
-    format!("{output}\n\nREQUESTS are all since the agent started, the rest is of the last minute")
+    format!("{output}\n\nREQUESTS are all since the agent started, the other columns cover the last minute")
 }
 
 fn format_duration(seconds: Option<f64>) -> String {

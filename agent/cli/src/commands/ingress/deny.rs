@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_may_have_comments_and_an_error_names_its_line() {
+    fn file_allows_comments_and_reports_error_line() {
         let text = "# list\n\n192.0.2.0/24 ; SBL1\r\n  2001:db8::1\n";
         assert_eq!(parse_file(text).unwrap(), ["192.0.2.0/24", "2001:db8::1"]);
         let error = parse_file(&format!("{text}192.0.2.256")).unwrap_err();

@@ -180,7 +180,7 @@ async fn retry<T, F: Future<Output = std::io::Result<T>>>(
                 last = error.to_string();
                 sleep(POLL_INTERVAL).await;
             }
-            Err(_) => last = "no answer".to_string(),
+            Err(_) => last = "no response".to_string(),
         }
     }
     Err(last)

@@ -95,7 +95,7 @@ impl Results {
                         let reason = self
                             .unstarted
                             .get(node)
-                            .map_or("it did not say anything", String::as_str);
+                            .map_or("it reported nothing", String::as_str);
                         failures.push(format!(
                             "{node}: no container on {}: {reason}",
                             network_kind(service)
@@ -294,7 +294,7 @@ mod tests {
                         let fails = service == PLAIN && broken.contains(&(*node, *other));
                         (
                             format!("{service}.{other}"),
-                            if fails { "no answer" } else { "" }.to_string(),
+                            if fails { "no response" } else { "" }.to_string(),
                         )
                     })
                     .collect(),
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_network_is_one_line_a_node() {
+    fn healthy_network_prints_one_line_per_node() {
         let text = format_results(&results(&[]));
         assert!(
             text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
@@ -336,11 +336,11 @@ mod tests {
         }
         results.reports[3]
             .egress
-            .insert("example.com:443".into(), "no answer".into());
+            .insert("example.com:443".into(), "no response".into());
         assert_eq!(
             results.failures(),
             [
-                "a: its containers do not reach example.com:443 outside of the node: no answer",
+                "a: its containers do not reach example.com:443 outside of the node: no response",
                 "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
             ]
         );
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_said_with_its_likely_cause() {
+    fn failures_include_likely_cause() {
         let mut results = results(&[("a", "b")]);
         results
             .reports
@@ -359,7 +359,7 @@ mod tests {
         assert_eq!(
             results.failures(),
             [
-                "a does not reach b on an overlay network: no answer",
+                "a does not reach b on an overlay network: no response",
                 "c: no container on an encrypted network: no suitable node"
             ]
         );

@@ -22,7 +22,7 @@ const MAX_CLOCK_SKEW_S: i64 = 300;
 
 #[derive(Debug, clap::Args)]
 pub struct VolumeSelector {
-    /// The name of a volume, or a folder that the label skep.volume.folders names
+    /// The name of a volume, or a directory listed in the label skep.volume.folders
     volume: String,
     /// The volume's node; needed if several nodes have a volume of that name, or if no task uses it
     #[arg(long)]
@@ -34,8 +34,8 @@ pub struct VolumeSelector {
 
 #[derive(Debug, clap::Args)]
 pub struct BackupSelector {
-    /// Take the last copy or backup up to this time, such as 2026-12-23T14:05. Without an offset, the time is
-    /// in this host's zone [default: the newest backup]
+    /// Use the last recovery point or backup up to this time, such as 2026-12-23T14:05. Without an offset,
+    /// the time is in this host's zone [default: the newest backup]
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Take the backup with this id, even if it is from another node
@@ -135,7 +135,7 @@ pub fn show(backup: &Backup, own_swarm: &str) {
         " in another swarm"
     };
     say!(
-        "Backup {id} of {when} ({old} old, {}) was made on {}{swarm}.",
+        "Backup {id} of {when} ({old} old, {}) was created on {}{swarm}.",
         format_bytes(backup.bytes),
         backup.node
     );
@@ -231,7 +231,7 @@ async fn find_recovery_point(
              volumes,
          }| {
             say!(
-                "The copy on {standby} has the data of {} ({} old).",
+                "The standby on {standby} has the data of {} ({} old).",
                 format_local_time(known_at),
                 replication::since(known_at)
             );
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_chooses_the_last_backup_up_to_it() {
+    fn selects_latest_backup_before_time() {
         let zone = TimeZone::fixed(jiff::tz::offset(1));
         let parse = |text: &str| parse_time(text, &zone).unwrap();
         let backups = ["2026-12-22T03:00Z", "2026-12-23T03:00Z", "2026-12-23T13:06Z"].map(|text| Backup {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn drills_and_planted_backups_are_not_the_volumes() {
+    fn ignores_drill_and_forged_backups() {
         let backups = [
             ("lost", "db", 1),
             ("own", "db", 2),

@@ -17,7 +17,7 @@ pub struct ChooseOptions {
     volume: String,
     /// node:NODE, copy, backup, backup:ID or empty. Without it, the candidates are listed
     candidate: Option<String>,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -47,15 +47,15 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     let names = volume.together.join(", ");
     let progress = match &choice {
         Choice::Node(node) => {
-            say!("Tasks go on with the data that {node} has for {names}.");
+            say!("Tasks continue with the data that {node} has for {names}.");
             "docker service ps"
         }
         Choice::Copy => {
-            say!("Tasks go on with the copy of {names}. Writes since the copy are missing there.");
+            say!("Tasks continue with the standby copy of {names}. Writes since the last sync are lost.");
             "skep volume jobs' or 'skep volume moves"
         }
         Choice::Backup(..) => {
-            say!("Tasks go on with this backup of {names}. Writes since the backup are missing there.");
+            say!("Tasks continue with this backup of {names}. Writes since the backup are lost.");
             "docker service ps"
         }
         Choice::Empty => {
@@ -66,7 +66,7 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
         }
     };
     say!("No data is deleted: a node keeps what it replaces under a new name.");
-    confirm(options.yes, "Go on?")?;
+    confirm(options.yes, "Continue?")?;
     let VolumeDescription { id, generation, .. } = volume;
     request::<()>(Request::ChooseVolume(ChooseRequest {
         id,

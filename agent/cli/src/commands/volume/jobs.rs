@@ -94,12 +94,12 @@ pub async fn run(
     };
     let hint = "'skep volume jobs' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
-        say!("The job has begun. {hint}");
+        say!("The job has started. {hint}");
         return Ok(());
     }
     let row = tokio::select! {
         row = follow(&id) => row?,
-        Ok(()) = tokio::signal::ctrl_c() => bail!("the job goes on without this command. {hint}"),
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the job continues without this command. {hint}"),
     };
     if row.phase != "done" {
         bail!("the {} on {} failed: {}", row.kind, row.node, row.status.error);
@@ -127,7 +127,7 @@ async fn follow(id: &str) -> anyhow::Result<JobRow> {
                 format!("{}: {}", subject(&row), progress(&row))
             }
             Err(error) if last_contact_at.elapsed() > WAIT_TIMEOUT => {
-                return Err(error.context("the job may go on: 'skep volume jobs' shows its state"));
+                return Err(error.context("the job may still be running: 'skep volume jobs' shows its state"));
             }
             Err(error) => format!("waiting for the managers: {error:#}"),
         };

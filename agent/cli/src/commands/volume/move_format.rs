@@ -39,10 +39,10 @@ pub fn proposal(proposal: &Proposal) -> String {
         let is_known = proposal.moves.iter().all(|proposed| proposed.bytes.is_some());
         lines.push(match is_known {
             true => format!("Copying {} takes {} at 1 Gbit/s.", format_bytes(total), estimate_duration(total)),
-            false => "Some data has too many files to measure now, so time and room are unknown. If a disk fills up, that move is undone.".to_string(),
+            false => "Some data has too many files to measure now, so the time and disk space needed are unknown. If a disk fills up, that move is undone.".to_string(),
         });
         lines.push(format!(
-            "The old data is kept on {from} under a new name, until you remove it. If it has a copy on another node, that copy begins anew, without its history."
+            "The old data is kept on {from} under a new name, until you remove it. If it has a standby, replication restarts and the recovery points are lost."
         ));
     }
     lines.join("\n")
@@ -92,7 +92,7 @@ pub fn progress(row: &MoveRow) -> String {
         "stopping" => format!("stopping {}", row.services.join(", "))
             .trim_end()
             .to_string(),
-        "sending" if row.is_failover => format!("unpacking the copy on {}", row.to),
+        "sending" if row.is_failover => format!("unpacking the standby copy on {}", row.to),
         "moved" if row.is_failover => "failed over".to_string(),
         "sending" => format!("sending the rest{route}"),
         "failed" => format!("failed: {}", row.error),
@@ -108,7 +108,7 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
     let mut lines = Vec::new();
     if row.phase == "moved" && row.is_failover {
         lines.push(format!(
-            "The copy of {} on {} has taken over.",
+            "The standby of {} on {} has taken over.",
             row.volumes.join(", "),
             row.to
         ));
@@ -126,7 +126,7 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
         let node = &retained.node;
         let name = &retained.name;
         lines.push(match name.starts_with('/') {
-            true => format!("  kept on {node}: the folder {name}"),
+            true => format!("  kept on {node}: the directory {name}"),
             false => format!("  kept on {node}: {name} (to remove it: skep volume rm {name})"),
         });
     }

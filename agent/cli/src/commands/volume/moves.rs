@@ -20,8 +20,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub struct MoveOptions {
-    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, everything on
-    /// --from moves
+    /// The name of a volume, or a directory listed in the label skep.volume.folders. Without it, everything
+    /// on --from moves
     #[arg(required_unless_present = "from")]
     volume: Option<String>,
     /// The node that gets the data [default: the suitable node with the most free disk space]
@@ -30,7 +30,7 @@ pub struct MoveOptions {
     /// The node that has the data; needed for a volume if several nodes have one of that name
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
     /// Start the move, and do not wait for it
@@ -71,12 +71,12 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
 pub async fn watch(ids: &[String], detach: bool) -> anyhow::Result<()> {
     let hint = "'skep volume moves' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
-        say!("The move has begun. {hint}");
+        say!("The move has started. {hint}");
         return Ok(());
     }
     tokio::select! {
         followed = follow_all(ids) => followed,
-        Ok(()) = tokio::signal::ctrl_c() => bail!("the move goes on without this command. {hint}"),
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the move continues without this command. {hint}"),
     }
 }
 
@@ -146,7 +146,9 @@ async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
         match fetch_all().await {
             Ok(rows) => return Ok(rows),
             Err(error) if began.elapsed() > WAIT_TIMEOUT => {
-                return Err(error.context("the move may go on: 'skep volume moves' shows its state"));
+                return Err(
+                    error.context("the move may still be running: 'skep volume moves' shows its state")
+                );
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 say_error!("waiting for the managers: {error:#}")

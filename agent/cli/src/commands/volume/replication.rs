@@ -26,23 +26,23 @@ pub struct ReplicationOptions {
 
 #[derive(Debug, clap::Subcommand)]
 enum ReplicationCommand {
-    /// Copy the volumes of all services to other nodes, or change the interval
+    /// Replicate the volumes of all services to standby nodes, or change the interval
     On {
-        /// How often to copy. The label skep.volume.replication overrides this
+        /// The replication interval. The label skep.volume.replication overrides this
         #[arg(long, value_name = "DURATION", default_value = "1min", value_parser = parse_interval)]
         every: i64,
-        /// Set the nodes that may store copies first, as 'skep volume replication nodes' does
+        /// Set the eligible standby nodes first, as 'skep volume replication nodes' does
         #[arg(long, value_name = "CONSTRAINTS")]
         nodes: Option<String>,
     },
-    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or
-    /// skep.volume.failover
+    /// Stop replication and remove the standby copies, except for services with the label
+    /// skep.volume.replication or skep.volume.failover
     Off {
-        /// Do not ask before copies are removed
+        /// Do not prompt before removing standby copies
         #[arg(short, long)]
         yes: bool,
     },
-    /// Set the nodes that may store copies. The label skep.volume.replication-nodes overrides this
+    /// Set the eligible standby nodes. The label skep.volume.replication-nodes overrides this
     Nodes {
         /// Placement constraints such as node.labels.zone!=dmz, or 'all'
         constraints: String,
@@ -51,14 +51,14 @@ enum ReplicationCommand {
 
 #[derive(Debug, clap::Args)]
 pub struct FailoverOptions {
-    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, all volumes of
-    /// --from
+    /// The name of a volume, or a directory listed in the label skep.volume.folders. Without it, all volumes
+    /// of --from
     #[arg(required_unless_present = "from")]
     volume: Option<String>,
     /// The node that is down
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
     /// Start the fail-over, and do not wait for it
@@ -82,17 +82,17 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
             request::<()>(Request::SetInterval(every)).await?;
             let time = format_age(every / SECOND);
             say!(
-                "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
+                "Each volume is replicated to a standby node every {time}. The standby needs space for the volume and for a day of changes."
             );
             say!(
-                "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume replication' shows the progress."
+                "Replication is asynchronous: if a node fails, the writes since its last sync are lost. 'skep volume replication' shows the progress."
             );
         }
         Some(ReplicationCommand::Off { yes }) => {
-            confirm(yes, "Remove the copies and their history?")?;
+            confirm(yes, "Remove the standby copies and their recovery points?")?;
             request::<()>(Request::SetInterval(0)).await?;
             say!(
-                "Copies are off, except for services that ask for them by a label. Copies of a node that is down stay."
+                "Replication is off, except for services that enable it with a label. Standby copies of a node that is down are kept."
             );
         }
         Some(ReplicationCommand::Nodes { constraints }) => set_nodes(Some(constraints)).await?,
@@ -113,7 +113,7 @@ async fn set_nodes(constraints: Option<String>) -> anyhow::Result<()> {
 fn destinations(nodes: &[String]) -> String {
     const MAX_NAMES: usize = 10;
     let names = match nodes.len() {
-        0 => return "No node meets the constraints, so no copies are made.".to_string(),
+        0 => return "No node meets the constraints, so nothing is replicated.".to_string(),
         count if count > MAX_NAMES => format!(
             "{} and {} more nodes",
             nodes[..MAX_NAMES].join(", "),
@@ -122,7 +122,7 @@ fn destinations(nodes: &[String]) -> String {
         _ => nodes.join(", "),
     };
     format!(
-        "Copies may go to {names}. Root on these nodes can read the data. To exclude nodes, use 'skep volume replication nodes' or the label {NODES}."
+        "Volumes may be replicated to {names}. Root on these nodes can read the data. To exclude nodes, use 'skep volume replication nodes' or the label {NODES}."
     )
 }
 
@@ -134,12 +134,12 @@ pub fn since(at: i64) -> String {
 /// Returns a note if the actual replication interval (`real`) is clearly longer than the configured one
 /// (`every`). Both are in seconds.
 pub fn lag_note(every: i64, real: i64) -> Option<String> {
-    (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", format_age(real)))
+    (real > every + every / 2 + 5).then(|| format!("the last two syncs were {} apart", format_age(real)))
 }
 
 fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
     let title = match every_s {
-        0 => "Copies are off, unless a service has a label for them. Switch them on with 'skep volume replication on'."
+        0 => "Replication is off, unless a service enables it with a label. Turn it on with 'skep volume replication on'."
             .to_string(),
         _ => format!("Volumes are copied every {}.", format_age(every_s)),
     };
@@ -147,15 +147,7 @@ fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
         return title;
     }
     let mut rows = table(&[
-        "VOLUMES",
-        "NODE",
-        "COPY ON",
-        "AGE",
-        "SIZE",
-        "HISTORY",
-        "FREEZE",
-        "FAIL-OVER",
-        "NOTE",
+        "VOLUMES", "NODE", "STANDBY", "AGE", "SIZE", "HISTORY", "FREEZE", "FAILOVER", "NOTE",
     ]);
     for row in copies {
         rows.add_row(cells(row));
@@ -169,7 +161,7 @@ fn cells(row: ReplicationRow) -> [String; 9] {
     let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
     let notes = [
         (row.to.is_some() && !is_complete)
-            .then(|| format!("first copy: {} so far", format_bytes(stored.bytes))),
+            .then(|| format!("initial sync: {} so far", format_bytes(stored.bytes))),
         row.trouble,
         lag_note(row.every_s, row.real_interval_s),
         row.is_relayed
@@ -220,10 +212,10 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
         .chain(&ineligible)
         .for_each(|proposal| say!("{}", describe_failover(proposal)));
     say!(
-        "Writes since the copy are missing there, and the copy's history ends. If {from} comes back, its data is kept under a new name."
+        "Writes since the last sync are lost, and so are the standby's recovery points. If {from} comes back, its data is kept under a new name."
     );
     say!("Make sure that {from} is off. If it is only cut off, its tasks may still take writes.");
-    confirm(options.yes, "Go on with the copy?")?;
+    confirm(options.yes, "Fail over to the standby?")?;
     moves::watch(
         &request::<Vec<String>>(Request::StartFailover(eligible)).await?,
         options.detach,
@@ -245,7 +237,7 @@ fn describe_failover(proposal: &FailoverProposal) -> String {
                 format!(". Starts {services} there")
             };
             format!(
-                "{volumes}: {from} -> {to}, whose copy is {} old{starting}.",
+                "{volumes}: {from} -> {to}, whose standby copy is {} old{starting}.",
                 since(*at)
             )
         }

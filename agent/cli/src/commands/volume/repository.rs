@@ -16,9 +16,9 @@ use super::jobs::request;
 pub struct RepositoryOptions {
     #[command(subcommand)]
     command: Option<RepositoryCommand>,
-    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from
-    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or asked for. Without a location, the
-    /// present repository is shown
+    /// s3://BUCKET/PREFIX, or a directory that all nodes have mounted. The S3 key is read from
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or prompted for. Without a location,
+    /// the current repository is shown
     location: Option<String>,
     /// The S3 server, such as https://s3.example.com [default: Amazon S3]
     #[arg(long, value_name = "URL", requires = "location")]
@@ -29,18 +29,18 @@ pub struct RepositoryOptions {
     /// Use the IAM role of each node's EC2 instance, and no S3 key
     #[arg(long, requires = "location")]
     instance_role: bool,
-    /// A file with the root certificates for the S3 server, in place of each node's own
+    /// A file with the root certificates for the S3 server, instead of each node's own
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     ca_file: Option<PathBuf>,
     /// A file with the repository's password [default: a random password for a new repository, and a prompt
     /// for an existing one]
     #[arg(long, value_name = "FILE", requires = "location")]
     password_file: Option<PathBuf>,
-    /// When backups are made: a schedule as in the label skep.cron.schedule, or off [default: 0 3 * * *]
+    /// When backups run: a schedule as in the label skep.cron.schedule, or off [default: 0 3 * * *]
     #[arg(long)]
     schedule: Option<String>,
-    /// Make a new repository at the present location, because the old one is gone. The swarm forgets the key
-    /// to the old one
+    /// Create a new repository at the current location, because the old one is gone. The swarm forgets the
+    /// key to the old one
     #[arg(long, requires = "location")]
     replace_lost: bool,
     /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the
@@ -51,7 +51,7 @@ pub struct RepositoryOptions {
 
 #[derive(Debug, clap::Subcommand)]
 enum RepositoryCommand {
-    /// Make no more backups, and forget the repository's keys. The backups stay where they are
+    /// Disable backups, and forget the repository's keys. The backups stay where they are
     Off,
 }
 
@@ -140,9 +140,9 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
     if !location.starts_with("s3://") {
         ensure!(
             location.starts_with('/'),
-            "{location:?} is neither s3://BUCKET/PREFIX nor the absolute path of a folder"
+            "{location:?} is neither s3://BUCKET/PREFIX nor the absolute path of a directory"
         );
-        ensure!(options.endpoint.is_none(), "a folder has no endpoint");
+        ensure!(options.endpoint.is_none(), "a directory has no endpoint");
         return Ok(RepositoryConfig {
             location,
             ..RepositoryConfig::default()

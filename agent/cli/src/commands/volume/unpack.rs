@@ -15,9 +15,10 @@ use super::backups::{format_local_time, parse_time};
 
 #[derive(Debug, clap::Args)]
 pub struct UnpackOptions {
-    /// The folder of a copy, such as /var/lib/docker/skep-copies/SWARM/ID
+    /// The directory of a standby copy, such as /var/lib/docker/skep-copies/SWARM/ID
     copy: PathBuf,
-    /// A new folder, which gets one folder for each volume. Without it, the command only describes the copy
+    /// A new directory, which gets one subdirectory for each volume. Without it, the command only describes
+    /// the copy
     target: Option<PathBuf>,
     /// Take the last recovery point up to this time, such as 2026-12-23T14:05 [default: the newest recovery
     /// point]
@@ -30,7 +31,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         .at
         .map_or(Ok(i64::MAX), |text| parse_time(&text, &TimeZone::system()))?;
     let handshake = stored_handshake(&options.copy)
-        .map_err(|error| anyhow!("{} is no copy: {}", options.copy.display(), error.text))?;
+        .map_err(|error| anyhow!("{} is not a standby copy: {}", options.copy.display(), error.text))?;
     let location = options
         .copy
         .join("copy")
@@ -39,12 +40,9 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
     let stored = read_status(&location)?;
     let names = handshake.volumes.iter().map(|volume| volume.name.as_str());
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
-    anyhow::ensure!(
-        stored.at != 0,
-        "the first copy of {volumes} has never become whole"
-    );
+    anyhow::ensure!(stored.at != 0, "the initial sync of {volumes} never completed");
     say!(
-        "The copy has {volumes} from {} to {}.",
+        "The standby copy has {volumes} from {} to {}.",
         format_local_time(stored.oldest_at),
         format_local_time(stored.at)
     );

@@ -73,10 +73,10 @@ fn context() -> NodeContext {
 }
 
 #[test]
-fn names_labels_and_templates_are_swarm_s() {
-    let made = create_params(&task(), &context()).unwrap();
-    assert_eq!(made.name, "web.2.t1");
-    let labels = made.body.labels.unwrap();
+fn names_labels_and_templates_match_swarm() {
+    let created = create_params(&task(), &context()).unwrap();
+    assert_eq!(created.name, "web.2.t1");
+    let labels = created.body.labels.unwrap();
     assert_eq!(labels["a"], "b");
     assert_eq!(labels[label::TASK], "");
     assert_eq!(labels[label::TASK_ID], "t1");
@@ -84,34 +84,34 @@ fn names_labels_and_templates_are_swarm_s() {
     assert_eq!(labels[label::NODE_ID], "node1");
     assert_eq!(labels[label::SERVICE_ID], "s1");
     assert_eq!(labels[label::SERVICE_NAME], "web");
-    assert_eq!(made.body.env.unwrap(), ["ME=web.2"]);
-    assert_eq!(made.body.hostname.as_deref(), Some("n1-2"));
-    let host = made.body.host_config.unwrap();
+    assert_eq!(created.body.env.unwrap(), ["ME=web.2"]);
+    assert_eq!(created.body.hostname.as_deref(), Some("n1-2"));
+    let host = created.body.host_config.unwrap();
     assert_eq!(host.extra_hosts.unwrap(), ["db:10.0.0.1", "database:10.0.0.1"]);
 }
 
 #[test]
-fn the_first_network_is_in_the_create_and_the_others_follow() {
-    let made = create_params(&task(), &context()).unwrap();
+fn first_network_is_set_at_create_and_others_connect_later() {
+    let created = create_params(&task(), &context()).unwrap();
     assert_eq!(
-        made.body.host_config.unwrap().network_mode.as_deref(),
+        created.body.host_config.unwrap().network_mode.as_deref(),
         Some("engine-a")
     );
-    let endpoints = made.body.networking_config.unwrap().endpoints_config.unwrap();
+    let endpoints = created.body.networking_config.unwrap().endpoints_config.unwrap();
     let address = |e: &EndpointSettings| e.ipam_config.clone().unwrap().ipv4_address.unwrap();
     assert_eq!(endpoints.len(), 1);
     assert_eq!(address(&endpoints["engine-a"]), "10.0.1.3");
     assert_eq!(
         endpoints["engine-a"].aliases, None,
-        "the Engine must not answer service names"
+        "the Engine must not resolve service names"
     );
-    let (network, request) = &made.connect[0];
+    let (network, request) = &created.connect[0];
     assert_eq!(network, "engine-b");
     assert_eq!(address(request.endpoint_config.as_ref().unwrap()), "10.0.2.3");
 }
 
 #[test]
-fn the_docker_socket_becomes_ours_unless_the_task_wants_the_engine_s() {
+fn docker_socket_mount_uses_skep_unless_task_opts_out() {
     let source = |task: &TaskAssignment| {
         let mounts = create_params(task, &context())
             .unwrap()
@@ -154,8 +154,8 @@ fn secrets_are_read_only_files() {
     let mut context = context();
     context.etc_files.clear();
     context.files = vec![("/run/skep/tasks/t1/0".into(), "/run/secrets/key".into())];
-    let made = create_params(&task(), &context).unwrap();
-    let mounts = made.body.host_config.unwrap().mounts.unwrap();
+    let created = create_params(&task(), &context).unwrap();
+    let mounts = created.body.host_config.unwrap().mounts.unwrap();
     let file = mounts.last().unwrap();
     assert_eq!(file.source.as_deref(), Some("/run/skep/tasks/t1/0"));
     assert_eq!(file.target.as_deref(), Some("/run/secrets/key"));
@@ -194,15 +194,22 @@ fn options_reach_the_engine() {
         ..Driver::default()
     });
     let host = |task: &TaskAssignment| create_params(task, &context()).unwrap().body.host_config.unwrap();
-    let made = host(&task);
-    assert_eq!(made.oom_score_adj, Some(100));
-    assert_eq!(made.dns.unwrap(), ["9.9.9.9"], "for the Engine's resolver to ask");
-    assert_eq!((made.memory_swap, made.memory_swappiness), (Some(12), Some(10)));
+    let created = host(&task);
+    assert_eq!(created.oom_score_adj, Some(100));
     assert_eq!(
-        made.security_opt.unwrap(),
+        created.dns.unwrap(),
+        ["9.9.9.9"],
+        "for the Engine's resolver to query"
+    );
+    assert_eq!(
+        (created.memory_swap, created.memory_swappiness),
+        (Some(12), Some(10))
+    );
+    assert_eq!(
+        created.security_opt.unwrap(),
         ["seccomp={}", "apparmor=unconfined", "no-new-privileges=true"]
     );
-    assert_eq!(made.log_config.unwrap().typ.as_deref(), Some("json-file"));
+    assert_eq!(created.log_config.unwrap().typ.as_deref(), Some("json-file"));
     task.spec.log_driver = Some(Driver {
         name: "none".into(),
         ..Driver::default()
@@ -211,34 +218,34 @@ fn options_reach_the_engine() {
 }
 
 #[test]
-fn reservations_are_the_schedulers_alone() {
+fn reservations_are_not_passed_to_engine() {
     let mut task = task();
     let resources = task.spec.resources.get_or_insert_default();
     resources.limits.get_or_insert_default().memory = 10 << 20;
     let reserved = resources.reservations.get_or_insert_default();
     (reserved.memory, reserved.nano_cpus) = (5 << 20, 1);
-    let made = create_params(&task, &context())
+    let created = create_params(&task, &context())
         .unwrap()
         .body
         .host_config
         .unwrap();
     assert_eq!(
-        (made.memory, made.memory_reservation, made.nano_cpus),
+        (created.memory, created.memory_reservation, created.nano_cpus),
         (Some(10 << 20), None, None)
     );
 }
 
 #[test]
-fn mounts_that_no_node_can_make_are_told_at_once() {
+fn invalid_mounts_are_rejected_early() {
     type Change = fn(&mut MountSpec);
-    let told = |change: Change| {
+    let validate = |change: Change| {
         let mut task = task();
         let mount = &mut task.spec.container.mounts[0];
         (mount.kind, mount.source) = (MountKind::Volume as i32, "data".into());
         change(mount);
         check(&task, &context()).map_err(|error| error.to_string())
     };
-    assert_eq!(told(|_| {}), Ok(()));
+    assert_eq!(validate(|_| {}), Ok(()));
     let wrong: [(Change, &str); 5] = [
         (
             |m| m.target = "data".into(),
@@ -262,12 +269,12 @@ fn mounts_that_no_node_can_make_are_told_at_once() {
         ),
     ];
     for (change, text) in wrong {
-        assert_eq!(told(change), Err(text.to_string()));
+        assert_eq!(validate(change), Err(text.to_string()));
     }
 }
 
 #[test]
-fn what_the_engine_would_leave_out_is_refused() {
+fn options_unsupported_by_engine_are_refused() {
     let mut task = task();
     task.spec.container.mounts = vec![MountSpec {
         kind: MountKind::Tmpfs as i32,
@@ -332,7 +339,7 @@ fn an_old_engine_creates_the_source_of_a_bind_mount() {
 }
 
 #[test]
-fn what_cannot_be_made_is_refused_by_name() {
+fn unsupported_spec_error_names_the_cause() {
     let mut host_port = task();
     host_port.ports = vec![PortConfig {
         publish_mode: PublishMode::Host as i32,

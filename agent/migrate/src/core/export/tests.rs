@@ -106,7 +106,7 @@ fn numbers_are_exact() {
 }
 
 #[test]
-fn what_a_file_cannot_express_is_named() {
+fn unsupported_settings_are_noted() {
     let export = with_container(json!({
         "Groups": ["audio", "video"],
         "Mounts": [{"Type": "tmpfs", "Target": "/a"}, {"Type": "tmpfs", "Target": "/b", "TmpfsOptions": {"Mode": 448}}],
@@ -121,7 +121,7 @@ fn what_a_file_cannot_express_is_named() {
 }
 
 #[test]
-fn what_a_deployment_would_change_is_named() {
+fn redeploy_differences_are_noted() {
     let mut web = service("shop_web");
     let mut network = network();
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["B=1", "A=1"]);

@@ -147,7 +147,7 @@ fn the_chains_of_ufw_docker_are_followed() {
 }
 
 #[test]
-fn return_in_another_chain_goes_on_below_the_jump() {
+fn return_resumes_after_jump() {
     let other = "-A other -s 10.0.0.0/8 -j RETURN\n-A other -j DROP\n-s 10.128.0.0/9 -j DROP";
     translates(&format!("-j other\n{other}"), ["10.0.0.0/9"; 3]);
     translates(&format!("-g other\n{other}"), ["10.0.0.0/8"; 3]);
@@ -167,7 +167,7 @@ fn ipv6_is_closed_unless_its_own_rules_admit_it() {
 }
 
 #[test]
-fn what_a_list_cannot_express_needs_an_answer_and_opens_nothing() {
+fn untranslatable_rules_need_allow_option_and_stay_closed() {
     for rule in [
         "-m set --match-set banned src -j DROP",
         "-m connlimit --connlimit-above 9 --connlimit-mask 32 --connlimit-saddr -j REJECT",
@@ -201,7 +201,7 @@ fn an_open_service_stays_open_after_a_closed_one_has_moved() {
 }
 
 #[test]
-fn ports_and_hosts_that_differ_need_an_answer() {
+fn differing_ports_and_hosts_need_allow_option() {
     let wide = "! -s 10.0.0.0/8 -j DROP";
     let narrow = "! -s 10.2.0.0/16 -j DROP";
     let firewall = combine(&swarm(), &[host("one", wide), host("two", wide)], &[]);

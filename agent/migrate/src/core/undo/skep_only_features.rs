@@ -94,7 +94,7 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
     if gateway::gateway(skep).is_some() {
         notes.add_loss(
             Loss::Features,
-            "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
+            "the gateway: Docker has none, so its routes do not respond until you run a proxy such as Traefik",
         );
     }
     if !skep.deny_list.is_empty() {
@@ -104,7 +104,7 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
         notes.add_loss(
             Loss::Features,
             format!(
-                "floating IP {}: no host answers on it",
+                "floating IP {}: no host serves it",
                 floating_ip::format_ip(address)
             ),
         );

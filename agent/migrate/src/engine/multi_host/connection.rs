@@ -50,7 +50,7 @@ impl HostConnection {
         };
         let version: String = connection.call(&HostRequest::Version).await.with_context(|| {
             format!(
-                "`{}` does not answer. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
+                "`{}` does not respond. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
                  run without a terminal (see --ssh)",
                 argv.join(" ")
             )
@@ -76,8 +76,7 @@ impl HostConnection {
         let response = response.ok_or_else(|| ConnectionLost(self.name.clone()))?;
         // Discard serde's error, because it would quote the response.
         let response = serde_json::from_str::<Result<T, String>>(&response).ok();
-        let response =
-            response.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
+        let response = response.with_context(|| format!("{} sent an invalid response", self.name))?;
         response.map_err(|error| anyhow!("{}: {error}", self.name))
     }
 
@@ -140,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_cannot_put_options_into_the_command() {
+    fn node_name_cannot_inject_options() {
         let host = |name: &str| Host {
             id: "id".to_string(),
             name: name.to_string(),

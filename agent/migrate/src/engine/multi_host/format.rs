@@ -145,16 +145,17 @@ pub fn phase(record: &MigrationRecord) -> String {
         Phase::BetweenSteps => count,
         Phase::Switching { hosts, .. } if hosts.is_empty() => {
             format!(
-                "{count} A step is not finished, and its services may not run: `skep migrate run` goes on."
+                "{count} A step is not finished, and its services may not run: `skep migrate run` resumes it."
             )
         }
         Phase::Switching { hosts, .. } => format!(
-            "{count} The step of {} is not finished, and its services may not run: `skep migrate run` goes on.",
+            "{count} The step of {} is not finished, and its services may not run: `skep migrate run` resumes it.",
             names(hosts)
         ),
         Phase::Done => "All hosts have moved to Skep.".to_string(),
         Phase::Undoing { .. } => {
-            "The move is half undone, and services may not run: `skep migrate undo` goes on.".to_string()
+            "The rollback is incomplete, and services may not run: `skep migrate undo` resumes it."
+                .to_string()
         }
     }
 }

@@ -189,7 +189,7 @@ impl Migrator {
         for (host, facts) in self.record.hosts.iter().zip(&all) {
             ensure!(
                 facts.node_id.is_empty() || facts.node_id == host.id,
-                "the host that answers for {} is the node {}, not {}",
+                "the host reached for {} is the node {}, not {}",
                 host.name,
                 facts.node_id,
                 host.id
@@ -227,7 +227,7 @@ impl Migrator {
                 });
                 if let Some(host) = in_skep {
                     bail!(
-                        "no manager of Skep's swarm answers. {} is {}",
+                        "no manager of Skep's swarm responds. {} is {}",
                         host.name,
                         facts[&host.id].error_state
                     );

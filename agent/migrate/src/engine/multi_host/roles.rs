@@ -66,7 +66,7 @@ impl Migrator {
             |(id, facts): &(&String, &HostStatus)| **id != local.id && facts.has_manager_certificate;
         ensure!(
             facts.iter().filter(may_vote).count() <= 1,
-            "the Docker swarm has no majority: look at `journalctl --unit docker` on its managers"
+            "the Docker swarm has no quorum: see `journalctl --unit docker` on its managers"
         );
         // Refuse if the swarm has autolock, because Docker would forget the unlock key, and leave the swarm
         // stopped.
@@ -127,14 +127,14 @@ mod tests {
     /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after
     /// which the cluster was forced.
     async fn forced_after(error: &str, lasts: Duration) -> Option<Duration> {
-        let begin = Instant::now();
+        let start = Instant::now();
         let forced = Cell::new(None);
-        let attempt = async || match forced.get().is_some() || begin.elapsed() >= lasts {
+        let attempt = async || match forced.get().is_some() || start.elapsed() >= lasts {
             true => Ok(()),
             false => Err(anyhow!("{error}")),
         };
         let regain = async || {
-            assert_eq!(forced.replace(Some(begin.elapsed())), None);
+            assert_eq!(forced.replace(Some(start.elapsed())), None);
             Ok(())
         };
         retry_with_quorum(attempt, regain).await.unwrap();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_lasting_lack_of_a_majority_forces_a_new_cluster() {
+    async fn only_permanent_quorum_loss_forces_new_cluster() {
         assert_eq!(forced_after(NO_LEADER, Duration::from_secs(25)).await, None);
         assert_eq!(
             forced_after("context deadline exceeded", SWARM_TIMEOUT).await,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_error_says_why_no_cluster_was_forced() {
+    async fn last_error_is_reported_if_no_cluster_is_forced() {
         let error = retry_with_quorum(async || bail!(NO_LEADER), async || bail!("two other managers")).await;
         assert!(format!("{:#}", error.unwrap_err()).ends_with("two other managers"));
     }

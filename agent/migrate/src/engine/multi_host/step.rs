@@ -56,7 +56,7 @@ impl Migrator {
                 .is_some_and(|old| skep.get(id).is_none_or(|new| new.spec != old.spec))
         };
         if services.iter().any(is_changed) {
-            say!("  somebody has changed them meanwhile");
+            say!("  they were changed in the meantime");
             return Ok(());
         }
         say!("  removing them from Docker Swarm");

@@ -46,7 +46,7 @@ impl Migrator {
             Phase::Undoing { .. } if discard_changes => {
                 confirm(
                     consent.yes,
-                    "All services that Docker has not taken yet are given up. Go on?",
+                    "All services that Docker has not taken yet are given up. Continue?",
                 )?;
                 Some(Names::new())
             }
@@ -59,7 +59,7 @@ impl Migrator {
             }
             _ => self.begin_undo(consent).await?,
         };
-        let stopped = "the way back has stopped. `skep migrate undo` goes on";
+        let stopped = "the rollback has stopped. `skep migrate undo` resumes it";
         let last = self.roll_back(only.as_ref()).await.context(stopped)?;
         let missing = |observed: &ObservedState, record: &MigrationRecord| {
             not_running_after_undo(&observed.old, &last, &record.service_nodes)
@@ -75,8 +75,8 @@ impl Migrator {
         all_run.context(NOT_ALL_RUNNING)
     }
 
-    /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for
-    /// everything.
+    /// Prompts the user, and saves Skep's state. Returns the names of the services that go back, or `None`
+    /// for everything.
     async fn begin_undo(&mut self, consent: &ConsentOptions) -> anyhow::Result<Option<Names>> {
         let check = |difference: &Difference| difference.notes.check(&consent.accept_loss);
         let (_, _, preview) = self.plan_undo().await?;
@@ -84,7 +84,7 @@ impl Migrator {
         check(&preview)?;
         confirm(
             consent.yes,
-            "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
+            "The services that run in Skep stop, and start again in Docker Swarm. Continue?",
         )?;
         // Somebody may have deployed while the prompt was waiting.
         let (backup, only, difference) = self.plan_undo().await?;
@@ -122,7 +122,7 @@ impl Migrator {
         let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
         if let Some(node) = observed.skep.nodes.values().find(|node| !is_known(&node.id)) {
             bail!(
-                "the node {} joined after the move began, and has no way back: remove it from Skep's swarm first",
+                "the node {} joined after the migration started, and has no way back: remove it from Skep's swarm first",
                 node_name(node)
             );
         }

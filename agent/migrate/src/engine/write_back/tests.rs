@@ -1,4 +1,4 @@
-//! Tests how the steps are written when Docker refuses them. A scripted Engine answers.
+//! Tests how the steps are written when Docker refuses them. The Engine is scripted.
 //! `tests/tests/machines/migrate_single_host.rs` has a real Engine.
 
 use skep_model::NodeSpec;
@@ -62,7 +62,7 @@ fn node_step() -> Step {
 }
 
 #[tokio::test]
-async fn an_update_is_repeated_only_for_a_newer_version_and_a_refusal_holds_nothing_up() {
+async fn update_retries_only_on_version_conflict_and_rejection_does_not_block() {
     let script = [
         ("GET /nodes/n ", 200, r#"{"Version": {"Index": 1}}"#),
         (
@@ -104,14 +104,14 @@ async fn a_network_waits_until_its_predecessor_is_gone() {
 }
 
 #[tokio::test]
-async fn an_engine_that_is_gone_ends_the_steps() {
+async fn lost_engine_aborts_steps() {
     let steps = vec![Step::RemoveNetwork("jobs".to_string()), node_step()];
     let error = written(steps, &[]).await.unwrap_err();
     assert_eq!(error.to_string(), "remove network jobs");
 }
 
 #[tokio::test]
-async fn after_a_time_out_only_the_steps_that_are_left_are_taken() {
+async fn only_remaining_steps_run_after_timeout() {
     let script = [
         (
             "GET /services?",

@@ -44,9 +44,9 @@ pub enum State {
 }
 
 pub fn message(due: &DueAlerts, swarm: &str) -> Message {
-    let begun = due.firing.iter().map(|entry| alert(entry, State::Firing));
+    let firing_alerts = due.firing.iter().map(|entry| alert(entry, State::Firing));
     let ended = due.resolved.iter().map(|entry| alert(entry, State::Resolved));
-    let alerts: Vec<Alert> = begun.chain(ended).collect();
+    let alerts: Vec<Alert> = firing_alerts.chain(ended).collect();
     let lines = alerts.iter().take(MAX_TEXT_ALERTS).map(format_line);
     let mut text = lines.collect::<Vec<_>>().join("\n");
     if let Some(more @ 1..) = alerts.len().checked_sub(MAX_TEXT_ALERTS) {
@@ -112,28 +112,28 @@ mod tests {
 
     fn due(count: usize) -> DueAlerts {
         let mut memory = AlertTracker::default();
-        let fault = |number| {
+        let issue = |number| {
             let text = format!("service s{number}: <!channel>");
             HealthIssue::new(
                 &format!("s{number:02}"),
                 Finding::error("service", text, "fix it"),
             )
         };
-        memory.observe((0..count).map(fault).collect(), 0, 0);
+        memory.observe((0..count).map(issue).collect(), 0, 0);
         memory.due(0, 0).unwrap()
     }
 
     #[test]
-    fn people_and_programs_can_read_it() {
+    fn message_has_text_and_json_fields() {
         let mut due = due(1);
-        let begun = message(&due, "swarm1");
+        let firing_message = message(&due, "swarm1");
         assert_eq!(
-            begun.text,
+            firing_message.text,
             "Alert: service s0: ‹!channel› (since 1970-01-01T00:00:00Z)\n    fix: fix it"
         );
-        let told = serde_json::to_value(&begun).unwrap();
-        assert_eq!(told["alerts"][0]["state"], "firing");
-        assert_eq!(told["alerts"][0]["text"], "service s0: <!channel>");
+        let body = serde_json::to_value(&firing_message).unwrap();
+        assert_eq!(body["alerts"][0]["state"], "firing");
+        assert_eq!(body["alerts"][0]["text"], "service s0: <!channel>");
         due.resolved = std::mem::take(&mut due.firing);
         due.resolved[0].1.gone_at = Some(60);
         let ended = message(&due, "swarm1");
@@ -142,11 +142,11 @@ mod tests {
             "{}",
             ended.text
         );
-        assert_eq!(ended.alerts[0].id, begun.alerts[0].id);
+        assert_eq!(ended.alerts[0].id, firing_message.alerts[0].id);
     }
 
     #[test]
-    fn a_hundred_faults_are_one_message() {
+    fn many_issues_are_batched_into_one_message() {
         let message = message(&due(100), "");
         assert!(message.text.ends_with("and 85 more: skep alert ls"));
         assert_eq!(message.alerts.len(), 100);

@@ -153,7 +153,7 @@ impl AlertTracker {
             resolved: ended.map(|(key, issue)| (key.clone(), issue.clone())).collect(),
         };
         if self.faults.values().any(group_wait_elapsed) {
-            let begun = self.faults.iter().filter(|(_, issue)| ready(issue));
+            let ready_issues = self.faults.iter().filter(|(_, issue)| ready(issue));
             let newest = |issue: &TrackedIssue| {
                 let finding = issue.worse.as_ref().map(|(_, finding)| finding.clone());
                 TrackedIssue {
@@ -161,7 +161,9 @@ impl AlertTracker {
                     ..issue.clone()
                 }
             };
-            due.firing = begun.map(|(key, issue)| (key.clone(), newest(issue))).collect();
+            due.firing = ready_issues
+                .map(|(key, issue)| (key.clone(), newest(issue)))
+                .collect();
         }
         (due != DueAlerts::default()).then_some(due)
     }

@@ -50,7 +50,7 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
         ("container_memory_cache", "Cached files.", |c| c.memory.page_cache),
         (
             "container_memory_working_set_bytes",
-            "Memory without files that were not used lately.",
+            "Memory without files that were not used recently.",
             |c| c.usage.memory.unwrap_or(0),
         ),
         (
@@ -109,7 +109,7 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
         .add(&host_labels, disks.values().map(|disk| disk.reads).sum::<u64>());
     text.counter("container_fs_writes_total", "Writes to disks.")
         .add(&host_labels, disks.values().map(|disk| disk.writes).sum::<u64>());
-    let mut seen = text.gauge("container_last_seen", "Unix time of this answer.");
+    let mut seen = text.gauge("container_last_seen", "Unix time of this scrape.");
     for (labels, _) in &labeled {
         seen.add(&borrowed(labels), host.now);
     }
@@ -201,7 +201,10 @@ fn updates(text: &mut TextEncoder, services: &[ServiceTasks]) {
     for ([stack, name, mode], update) in updated() {
         family.add(&[stack, name, mode, ("state", &update.state)], 1);
     }
-    let mut family = text.gauge("swarm_service_update_started_timestamp_seconds", "When it began.");
+    let mut family = text.gauge(
+        "swarm_service_update_started_timestamp_seconds",
+        "When it started.",
+    );
     for (labels, update) in updated() {
         if let Some(at) = update.started_at {
             family.add(&labels, at / 1_000_000_000);

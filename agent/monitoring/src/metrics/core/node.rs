@@ -11,7 +11,7 @@ use crate::stats::core::InterfaceStats;
 /// A certificate's validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Validity {
-    pub begin: i64,
+    pub start: i64,
     pub end: i64,
 }
 
@@ -49,11 +49,11 @@ pub fn write(text: &mut TextEncoder, facts: &NodeMetrics, usage: &Usage) {
     services(text, usage);
     network(text, facts);
     if let Some(validity) = facts.certificate {
-        let help = "When the life of the node's certificate began.";
+        let help = "When the node's certificate became valid.";
         text.gauge("skep_node_certificate_start_timestamp_seconds", help)
-            .add(&[], validity.begin);
+            .add(&[], validity.start);
         let help =
-            "When the node's certificate ends. It is renewed when half to four fifths of its life are over.";
+            "When the node's certificate expires. It is renewed after 50 to 80 percent of its lifetime.";
         text.gauge("skep_node_certificate_expiry_timestamp_seconds", help)
             .add(&[], validity.end);
     }
@@ -201,7 +201,7 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
             }
         }
     }
-    let help = "Packets that the data plane dropped. 'skep net drops' says what each reason means.";
+    let help = "Packets that the data plane dropped. 'skep net drops' explains each reason.";
     let mut drops = text.counter("skep_dropped_packets_total", help);
     for (reason, packets) in &facts.usage.drops {
         drops.add(&[("reason", reason)], packets);
@@ -230,7 +230,7 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     for (table, usage) in &tables {
         used.add(&[("table", table)], usage.used);
     }
-    let mut limits = text.gauge("skep_flows_limit", "How many of them the node has room for.");
+    let mut limits = text.gauge("skep_flows_limit", "Capacity of the table.");
     for (table, usage) in &tables {
         limits.add(&[("table", table)], usage.limit);
     }
@@ -241,7 +241,7 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     }
     let mut queries = text.counter(
         "skep_dns_queries_total",
-        "DNS queries of containers, by what answered them.",
+        "DNS queries from containers, by result.",
     );
     for (result, count) in &facts.dns_queries {
         queries.add(&[("result", result)], count);

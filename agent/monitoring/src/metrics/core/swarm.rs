@@ -81,12 +81,12 @@ pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetric
 }
 
 fn certificates(text: &mut TextEncoder, facts: &ManagerMetrics) {
-    let help = "When the life of a certificate of the gateway began.";
+    let help = "When a gateway certificate became valid.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
     for (names, validity) in &facts.health_facts.certificates {
         begins.add(&[("names", names)], validity.not_before);
     }
-    let help = "When a certificate of the gateway ends. Those that Skep ordered are renewed before.";
+    let help = "When a gateway certificate expires. Those that Skep ordered are renewed before that.";
     let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
     for (names, validity) in &facts.health_facts.certificates {
         ends.add(&[("names", names)], validity.not_after);
@@ -128,7 +128,7 @@ fn nodes(
     let help = "1: the node gets new tasks. 0: it is paused or drained.";
     let is_active = |node: &Node| node.spec.availability() == Availability::Active;
     gauge("skep_node_active", help, &is_active);
-    let help = "1: something does not work on the node, which is not down. 'skep status' says what.";
+    let help = "1: the node is up but has a problem. 'skep status' shows it.";
     gauge("skep_node_troubled", help, &|node| {
         facts.has_issue("node", &node.id)
     });
@@ -144,7 +144,7 @@ fn services(text: &mut TextEncoder, services: &[ServiceTasks], failures: &TaskFa
     for ServiceTasks { service, status, .. } in services {
         running.add(&labels(service), status.running_tasks);
     }
-    let help = "Tasks of the service that failed, since somebody reads this.";
+    let help = "Tasks of the service that failed since the first scrape.";
     let mut failed = text.counter("skep_service_tasks_failed_total", help);
     for ServiceTasks { service, .. } in services {
         let count = failures.counts.get(&service.id).copied().unwrap_or(0);
@@ -169,7 +169,7 @@ fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], fact
             replaced.add(&labels(counted.service)[..2], count);
         }
     }
-    let help = "1: the last update did not succeed. It is paused, or was rolled back by itself.";
+    let help = "1: the last update did not succeed. It is paused, or was rolled back automatically.";
     let mut failed = text.gauge("skep_service_update_failed", help);
     for ServiceTasks { service, .. } in services {
         let is_failed = facts.has_issue("update", &service.spec.name);
@@ -208,7 +208,7 @@ fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics
     let reachable = managers.good;
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);
-    text.gauge("skep_managers_answering", "Managers that answer.")
+    text.gauge("skep_managers_answering", "Reachable managers.")
         .add(&[], reachable);
     let help = "How many more managers may fail before the swarm takes no changes.";
     text.gauge("skep_managers_spare", help)
@@ -222,7 +222,7 @@ fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics
         ),
         (
             "skep_raft_has_leader",
-            "1: this manager leads or hears the leader. 0: it cannot know how nodes and services are.",
+            "1: this manager is the leader or in contact with it. 0: its view of nodes and services may be stale.",
             u64::from(facts.has_leader),
         ),
         (

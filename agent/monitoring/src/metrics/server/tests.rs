@@ -48,15 +48,15 @@ async fn idle_connections_do_not_cut_prometheus_off() {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_nothing_goes_and_one_that_has_asked_stays() {
+async fn closes_only_connections_that_send_no_request() {
     let server = start().await;
     let mut silent = connect(server, 2).await;
-    let mut asking = connect(server, 2).await;
-    scrape(&mut asking).await;
+    let mut active = connect(server, 2).await;
+    scrape(&mut active).await;
     tokio::time::pause();
     tokio::time::advance(2 * FIRST_REQUEST_TIMEOUT).await;
     tokio::time::resume();
     let read = timeout(IDLE_TIMEOUT / 5, silent.read(&mut [0])).await;
     assert_eq!(read.unwrap().unwrap(), 0);
-    scrape(&mut asking).await;
+    scrape(&mut active).await;
 }

@@ -38,13 +38,13 @@ fn selector(text: &str) -> (&str, Vec<String>) {
         return (name, Vec::new());
     };
     let mut labels = Vec::new();
-    // Every second piece is a value, or the text after the last value.
-    for piece in inside.split('"').step_by(2) {
-        let piece = piece.trim_start_matches([',', ' ']);
-        if piece.starts_with('}') {
+    // Every second segment is a value, or the text after the last value.
+    for segment in inside.split('"').step_by(2) {
+        let segment = segment.trim_start_matches([',', ' ']);
+        if segment.starts_with('}') {
             break;
         }
-        let label = piece.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        let label = segment.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
         labels.push(label.to_string());
     }
     (name, labels)
@@ -52,37 +52,37 @@ fn selector(text: &str) -> (&str, Vec<String>) {
 
 /// Empties the string literals of a query, and keeps their quotes.
 fn without_strings(query: &str) -> String {
-    let pieces = query.split('"').enumerate();
-    let kept = pieces.map(|(number, piece)| if number % 2 == 0 { piece } else { "" });
+    let segments = query.split('"').enumerate();
+    let kept = segments.map(|(number, segment)| if number % 2 == 0 { segment } else { "" });
     kept.collect::<Vec<_>>().join("\"")
 }
 
 /// Returns the errors in a query. `shown` lists the labels that its legends and annotations use.
 fn query_errors(known: &MetricLabels, query: &str, shown: &[&str]) -> Vec<String> {
     let query = without_strings(query);
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let mut labels: BTreeSet<&str> = TARGET_LABELS.into();
-    let mut asked: Vec<String> = shown.iter().map(ToString::to_string).collect();
+    let mut used: Vec<String> = shown.iter().map(ToString::to_string).collect();
     let words = query.match_indices(|c: char| c.is_ascii_alphabetic());
-    let begins =
+    let word_starts =
         words.filter(|(at, _)| !query[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_'));
-    for (at, _) in begins {
+    for (at, _) in word_starts {
         let (name, own) = selector(&query[at..]);
         if name.starts_with("skep_") || name.starts_with("process_") {
             match known.get(name) {
                 Some(has) => {
-                    let strange = own
+                    let unknown = own
                         .iter()
                         .filter(|label| !has.contains(*label) && !TARGET_LABELS.contains(&label.as_str()));
-                    wrong.extend(strange.map(|label| format!("{name} has no label {label}")));
+                    errors.extend(unknown.map(|label| format!("{name} has no label {label}")));
                     labels.extend(has.iter().map(String::as_str));
                 }
-                None => wrong.push(format!("there is no {name}")),
+                None => errors.push(format!("there is no {name}")),
             }
         } else if GROUPING_KEYWORDS.contains(&name) {
             let rest = query[at + name.len()..].trim_start();
             let inside = rest.strip_prefix('(').and_then(|rest| rest.split(')').next());
-            asked.extend(
+            used.extend(
                 inside
                     .unwrap_or("")
                     .split(',')
@@ -90,14 +90,14 @@ fn query_errors(known: &MetricLabels, query: &str, shown: &[&str]) -> Vec<String
             );
         }
     }
-    let strange = asked.iter().filter(|label| !labels.contains(label.as_str()));
-    wrong.extend(strange.map(|label| format!("none of its metrics has a label {label}")));
-    wrong
+    let unknown = used.iter().filter(|label| !labels.contains(label.as_str()));
+    errors.extend(unknown.map(|label| format!("none of its metrics has a label {label}")));
+    errors
 }
 
-/// Labels between `begin` and ` }}` or `}}`.
-fn template_labels<'a>(text: &'a str, begin: &str) -> Vec<&'a str> {
-    let parts = text.split(begin).skip(1);
+/// Labels between `prefix` and ` }}` or `}}`.
+fn template_labels<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
+    let parts = text.split(prefix).skip(1);
     let words = parts.filter_map(|part| {
         part.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .next()
@@ -111,7 +111,7 @@ fn packaging(path: &str) -> String {
 }
 
 #[test]
-fn a_wrong_query_is_found() {
+fn invalid_query_is_detected() {
     let known = MetricLabels::from([("skep_a".to_string(), BTreeSet::from(["x".to_string()]))]);
     let none: [String; 0] = [];
     assert_eq!(
@@ -130,7 +130,7 @@ fn a_wrong_query_is_found() {
 }
 
 #[test]
-fn boards_ask_for_what_there_is() {
+fn dashboards_query_existing_metrics() {
     let known = metric_labels();
     for board in ["grafana/skep-services.json", "grafana/skep-nodes.json"] {
         let board: Value = serde_json::from_str(&packaging(board)).unwrap();
@@ -149,7 +149,7 @@ fn boards_ask_for_what_there_is() {
 }
 
 #[test]
-fn alerts_ask_for_what_there_is() {
+fn alerts_query_existing_metrics() {
     let known = metric_labels();
     let rules = packaging("prometheus/skep.rules.yml");
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();

@@ -123,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_the_node_meant_with_the_key_reads_it(word in 0..5usize, tunnel: bool, sender: u32, receiver: u32, number: u64, size in 0u32..1500, flip in 0..SIGNED_LEN + TAG_LEN) {
+        fn only_addressed_node_with_key_accepts_packet(word in 0..5usize, tunnel: bool, sender: u32, receiver: u32, number: u64, size in 0u32..1500, flip in 0..SIGNED_LEN + TAG_LEN) {
             let key = |byte| hmac::Key::new(hmac::HMAC_SHA256, &[byte; 32]);
             let way = if tunnel { PathKind::Tunnel } else { PathKind::Plain };
             let test = TestFrame { kind: TestKind::ALL[word], path: way, sender, receiver, run_id: number };

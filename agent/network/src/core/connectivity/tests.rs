@@ -103,7 +103,7 @@ impl Net {
 }
 
 #[test]
-fn while_all_is_well_nearly_nothing_is_sent() {
+fn healthy_paths_send_few_packets() {
     let mut net = Net::new(3);
     net.run(seconds(1), |_, _, _| false);
     assert!(
@@ -128,7 +128,7 @@ fn in_a_large_swarm_a_node_tests_two_others_often() {
 }
 
 #[test]
-fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_direction() {
+fn newly_closed_port_is_reported_in_time_with_correct_direction() {
     let is_lost = |from: u32, to: u32, is_inward: bool| if is_inward { to == 7 } else { from == 7 };
     for is_inward in [true, false] {
         let mut net = Net::new(12);
@@ -146,13 +146,13 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
         assert_eq!(of_seven.len(), 11, "{of_seven:?}");
         // Node 7's neighbours must report the fault. Other nodes cannot know it yet, unless node 7's test
         // packets reach them.
-        let telling = if is_inward {
+        let reporter = if is_inward {
             vec![1, 2, 3, 6, 8, 12]
         } else {
             vec![6, 8]
         };
         assert!(
-            telling
+            reporter
                 .iter()
                 .all(|own| !net.nodes[own - 1].faults(net.now).is_empty())
         );
@@ -160,7 +160,7 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
 }
 
 #[test]
-fn a_closed_port_is_named_alike_at_both_ends_until_it_is_open() {
+fn both_ends_report_closed_port_until_it_opens() {
     let mut net = Net::new(3);
     let closed = |_, to, _| to == 3;
     net.run(seconds(8), closed);
@@ -188,7 +188,7 @@ fn a_closed_port_is_named_alike_at_both_ends_until_it_is_open() {
 }
 
 #[test]
-fn a_port_that_is_closed_later_is_noticed_by_both_when_one_tests() {
+fn both_ends_detect_closed_port_when_one_tests() {
     let mut net = Net::new(2);
     net.run(seconds(100), |_, _, _| false);
     let closed = |_, to, _| to == 2;
@@ -204,7 +204,7 @@ fn a_port_that_is_closed_later_is_noticed_by_both_when_one_tests() {
 }
 
 #[test]
-fn a_smaller_mtu_on_the_way_is_named_with_its_direction() {
+fn smaller_path_mtu_is_reported_with_direction() {
     let mut net = Net::new(2);
     net.run(seconds(10), |from, _, is_large| is_large && from == 1);
     for own in [1, 2] {
@@ -218,15 +218,15 @@ fn a_smaller_mtu_on_the_way_is_named_with_its_direction() {
 }
 
 fn silent(index: u32, silence: Silence) -> BTreeMap<u32, PathFault> {
-    let trouble = PathFault {
+    let path_fault = PathFault {
         silence: Some(silence),
         ..PathFault::default()
     };
-    BTreeMap::from([(index, trouble)])
+    BTreeMap::from([(index, path_fault)])
 }
 
 #[test]
-fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
+fn silent_new_node_is_a_fault_but_agent_restart_is_not() {
     let expected = "host1 (10.0.0.1) does not receive UDP 7946 from host2 (10.0.0.2)";
     let mut net = Net::new(2);
     net.run(seconds(1), |_, _, _| false);
@@ -247,7 +247,7 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
 }
 
 #[test]
-fn a_node_that_is_down_is_not_blamed() {
+fn down_node_is_not_reported() {
     let mut net = Net::new(2);
     net.run(seconds(10), |_, _, _| true);
     assert!(!net.findings(2).is_empty());
@@ -258,14 +258,14 @@ fn a_node_that_is_down_is_not_blamed() {
 }
 
 #[test]
-fn other_faults_in_words() {
+fn formats_other_faults() {
     let net = Net::new(9);
     let hosts = FaultFormatter {
         assignments: &net.items,
         self_index: 1,
     };
     let away = IpAddr::from([203, 0, 113, 7]);
-    let ways = (2..=9).map(|to| ConnectivityFault::Path {
+    let path_faults = (2..=9).map(|to| ConnectivityFault::Path {
         kind: TrafficKind::Tunnel,
         from: 1,
         to,
@@ -286,7 +286,7 @@ fn other_faults_in_words() {
         },
         manager,
     ];
-    let found = hosts.findings(&ways.chain(others).collect());
+    let found = hosts.findings(&path_faults.chain(others).collect());
     let lines: Vec<String> = found
         .iter()
         .map(|f| format!("{}: {}: {}", f.id, f.text, f.remedy))

@@ -167,7 +167,7 @@ fn names_have_addresses_of_both_families() {
         vips: ["10.0.1.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         ..Default::default()
     });
-    let asking = Assignments::single(TaskAssignment {
+    let querying_task = Assignments::single(TaskAssignment {
         id: "me".into(),
         networks: vec![NetworkAttachment {
             network_id: "app".into(),
@@ -178,7 +178,13 @@ fn names_have_addresses_of_both_families() {
         }],
         ..Default::default()
     });
-    let items = Assignments::from_iter([network("app"), service, task("w1", 3), task("w2", 4), asking]);
+    let items = Assignments::from_iter([
+        network("app"),
+        service,
+        task("w1", 3),
+        task("w2", 4),
+        querying_task,
+    ]);
     let table = table(&items, &BTreeMap::new());
     for (name, kind, expected) in [
         ("web", QueryKind::A, &["10.0.1.2"][..]),
@@ -187,9 +193,9 @@ fn names_have_addresses_of_both_families() {
         ("Box.w2", QueryKind::Any, &["10.0.1.4", "fd00::4"]),
     ] {
         let name = name.to_string();
-        let question = TableQuery::Name { name, kind };
-        let LookupResult::Addresses(mut found) = lookup(&table, ip("fd00::9"), &question, 0) else {
-            panic!("{question:?}");
+        let table_query = TableQuery::Name { name, kind };
+        let LookupResult::Addresses(mut found) = lookup(&table, ip("fd00::9"), &table_query, 0) else {
+            panic!("{table_query:?}");
         };
         found.sort();
         assert_eq!(found, expected.iter().map(|text| ip(text)).collect::<Vec<_>>());
@@ -199,7 +205,7 @@ fn names_have_addresses_of_both_families() {
 }
 
 #[test]
-fn a_service_and_its_aliases_are_the_vip_and_tasks_are_the_tasks() {
+fn service_names_resolve_to_vip_and_tasks_name_to_tasks() {
     let table = table(&app(), &BTreeMap::new());
     for name in ["shop_web", "web", "www", "web.app-name", "Shop_Web"] {
         assert_eq!(resolve(&table, "10.0.1.9", name), set(&["10.0.1.2"]), "{name}");
@@ -214,7 +220,7 @@ fn a_service_and_its_aliases_are_the_vip_and_tasks_are_the_tasks() {
 }
 
 #[test]
-fn without_a_vip_the_name_is_the_tasks() {
+fn service_without_vip_resolves_to_tasks() {
     let table = table(&app(), &BTreeMap::new());
     assert_eq!(
         resolve(&table, "10.0.1.9", "shop_db"),
@@ -223,12 +229,12 @@ fn without_a_vip_the_name_is_the_tasks() {
     assert_eq!(
         query(&table, "10.0.1.9", "shop_gone"),
         LookupResult::NoData,
-        "known, but nobody is there"
+        "known name without addresses"
     );
 }
 
 #[test]
-fn a_container_has_its_names_until_it_drains_and_addresses_have_names() {
+fn container_names_resolve_both_ways_until_drain() {
     let table = table(&app(), &BTreeMap::new());
     assert_eq!(resolve(&table, "10.0.1.9", "box.w1"), set(&["10.0.1.3"]));
     assert_eq!(resolve(&table, "10.0.1.9", "shortw1"), set(&["10.0.1.3"]));
@@ -242,7 +248,7 @@ fn a_container_has_its_names_until_it_drains_and_addresses_have_names() {
 }
 
 #[test]
-fn only_local_and_living_containers_are_clients() {
+fn only_live_local_containers_are_clients() {
     let mut kinds = vec![
         network("app"),
         task("old", TaskState::Failed, vec![attached("app", "10.0.1.8/24")]),
@@ -258,7 +264,7 @@ fn only_local_and_living_containers_are_clients() {
 }
 
 #[test]
-fn ingress_has_no_names_but_its_addresses_may_ask() {
+fn ingress_addresses_may_query_but_have_no_names() {
     let networks = vec![
         attached("ingress", "10.255.0.5/16"),
         attached("internal", "10.0.3.3/24"),
@@ -305,7 +311,7 @@ fn internal_networks_alone_never_forward() {
 }
 
 #[test]
-fn docker_s_resolver_is_asked_where_it_may_know_more() {
+fn forwards_to_docker_resolver_only_when_needed() {
     let mut chosen = task(
         "chosen",
         TaskState::Running,
@@ -333,15 +339,15 @@ fn docker_s_resolver_is_asked_where_it_may_know_more() {
     ];
     let namespaces = namespaces.map(|(address, path)| (ip(address), PathBuf::from(path)));
     let table = table(&Assignments::from_iter(kinds), &namespaces.into());
-    let asked = |address: &str| {
+    let upstream_of = |address: &str| {
         let own = table.clients[&ip(address)].resolver.as_ref();
         own.map(|own| (own.address.to_string(), own.namespace.display().to_string()))
     };
     let inside = |path: &str| Some(("127.0.0.11:53".to_string(), path.to_string()));
-    assert_eq!(asked("10.0.1.5"), None, "the node's servers know as much");
-    assert_eq!(asked("10.0.3.5"), inside("/n/chosen"));
-    assert_eq!(asked("10.0.1.6"), inside("/n/c1"));
-    assert_eq!(asked("10.0.3.6"), inside("/n/c1"));
+    assert_eq!(upstream_of("10.0.1.5"), None, "the node's servers suffice");
+    assert_eq!(upstream_of("10.0.3.5"), inside("/n/chosen"));
+    assert_eq!(upstream_of("10.0.1.6"), inside("/n/c1"));
+    assert_eq!(upstream_of("10.0.3.6"), inside("/n/c1"));
     // The server may be on the same internal network.
     assert_eq!(query(&table, "10.0.3.5", "example.com"), LookupResult::Forward);
 }

@@ -54,7 +54,7 @@ fn items() -> Assignments {
 }
 
 fn entry(items: &Assignments, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Option<Entry> {
-    let scene = ZoneInputs {
+    let inputs = ZoneInputs {
         assignments: items,
         alive: &alive.iter().copied().collect(),
         silent: &BTreeSet::from([SILENT]),
@@ -62,7 +62,7 @@ fn entry(items: &Assignments, alive: &[(u32, bool)], hosts: &[&str], name: &str)
         local_addresses: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         hosts: &hosts.iter().map(ToString::to_string).collect(),
     };
-    zones(&scene).get(ZONE, name).cloned()
+    zones(&inputs).get(ZONE, name).cloned()
 }
 
 fn addresses(items: &Assignments, alive: &[(u32, bool)], name: &str) -> Vec<String> {
@@ -80,7 +80,7 @@ fn ingress(id: &str, address: &str, dedicated: bool) -> Assignments {
 }
 
 #[test]
-fn every_living_node_answers_a_published_port() {
+fn published_port_resolves_to_all_live_nodes() {
     let mut items = items();
     for name in ["shop_web", "web.shop"] {
         assert_eq!(addresses(&items, &[], name), ["192.0.2.1", "192.0.2.2"]);
@@ -125,7 +125,7 @@ fn floating_ips_come_first() {
 }
 
 #[test]
-fn only_nodes_with_a_task_answer_ports_of_the_host() {
+fn host_port_resolves_only_to_nodes_with_a_task() {
     let mut items = items();
     items.extend([ingress("a", "192.0.2.100/24", false)]);
     items.published.clear();
@@ -146,7 +146,7 @@ fn only_nodes_with_a_task_answer_ports_of_the_host() {
 }
 
 #[test]
-fn hosts_of_routers_lead_to_the_gateway() {
+fn router_hosts_resolve_to_gateway() {
     let mut items = items();
     items.extend([ingress("a", "192.0.2.101/24", true)]);
     items.put(ServiceDnsAssignment {

@@ -108,7 +108,7 @@ fn only_assigned_addresses_become_endpoints() {
 }
 
 #[test]
-fn an_address_in_use_is_refused_and_a_left_one_given_again() {
+fn address_in_use_is_refused_and_released_one_is_reused() {
     let mut records = records();
     records
         .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
@@ -126,7 +126,7 @@ fn an_address_in_use_is_refused_and_a_left_one_given_again() {
 }
 
 #[test]
-fn endpoints_of_a_container_share_its_number_and_lead_to_the_resolver() {
+fn endpoints_share_container_number_and_route_to_resolver() {
     let mut records = records();
     records
         .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
@@ -248,7 +248,7 @@ fn each_ipv6_endpoint_gets_a_default_route() {
 }
 
 #[test]
-fn names_of_interfaces_fit() {
+fn interface_names_fit_length_limit() {
     let mut records = records();
     let id = "f".repeat(64);
     records
@@ -261,7 +261,7 @@ fn names_of_interfaces_fit() {
 }
 
 #[test]
-fn what_is_left_or_deleted_is_forgotten() {
+fn leave_and_delete_remove_records() {
     let mut records = records();
     records
         .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))

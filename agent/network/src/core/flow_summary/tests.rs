@@ -123,7 +123,7 @@ fn a_container_calls_a_service() {
 }
 
 #[test]
-fn a_refusal_names_the_service_and_the_reason() {
+fn drop_names_service_and_reason() {
     let flow = one(FlowSample {
         dropped: Some(DropReason::NoBackend),
         ..flow_sample("10.0.1.10:4000", "10.0.1.2:80", 4097)
@@ -136,7 +136,7 @@ fn a_refusal_names_the_service_and_the_reason() {
 }
 
 #[test]
-fn a_port_where_nobody_listens_is_told_as_the_call() {
+fn closed_port_is_reported_as_the_original_flow() {
     let flow = one(FlowSample {
         refuses: true,
         ..flow_sample("10.0.1.10:5433", "10.0.1.11:4000", 4097)
@@ -147,7 +147,7 @@ fn a_port_where_nobody_listens_is_told_as_the_call() {
 }
 
 #[test]
-fn who_is_in_another_network_has_a_name_too() {
+fn resolves_names_in_other_networks() {
     let to_db = |dropped| {
         let flow = one(FlowSample {
             dropped,
@@ -163,7 +163,7 @@ fn who_is_in_another_network_has_a_name_too() {
 }
 
 #[test]
-fn clients_of_published_ports_are_strangers_or_nodes() {
+fn published_port_clients_are_external_or_nodes() {
     let flow = one(flow_sample("198.51.100.7:4000", "192.0.2.1:8080", 4096));
     assert_eq!((flow.to.service.as_str(), flow.to.node.as_str()), ("web", "n1"));
     assert_eq!((flow.from.node.as_str(), flow.network.as_str()), ("", ""));
@@ -175,7 +175,7 @@ fn clients_of_published_ports_are_strangers_or_nodes() {
 }
 
 #[test]
-fn questions_for_mac_addresses_are_not_shown() {
+fn neighbour_requests_are_hidden() {
     let arp = |dropped| FlowSample {
         endpoints: None,
         dropped,

@@ -111,7 +111,7 @@ impl TargetHealth {
         let warning = |port: &ForwardedPort| {
             let targets = Vec::from_iter(port.to.iter().map(ToString::to_string)).join(", ");
             format!(
-                "port {port} is not passed on: its service sees clients' addresses, and packets with such addresses get no answer \
+                "port {port} is not passed on: its service sees clients' addresses, and packets with such addresses get no response \
                  from {targets}"
             )
         };
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_skipped_after_two_time_outs_or_one_refusal() {
+    fn host_is_skipped_after_two_timeouts_or_one_refusal() {
         let host = forwarding_table();
         let mut health = TargetHealth::default();
         let targets = |health: &TargetHealth| health.targets(&host, &host.table.ports[0]);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_needs_addresses_goes_only_where_they_arrive() {
+    fn port_needing_client_addresses_uses_only_transparent_hosts() {
         let host = forwarding_table();
         let mut health = TargetHealth::default();
         let port = &host.table.ports[1];
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_host_mode_stays_here_if_its_task_is_not_there() {
+    fn host_mode_port_is_not_forwarded_to_host_without_task() {
         let mut host = forwarding_table();
         let mut health = TargetHealth::default();
         host.table.ports[1].protocol = Transport::Tcp;

@@ -165,7 +165,7 @@ fn task_hash_is_golden() {
 }
 
 #[test]
-fn a_vip_without_tasks_stands_in_the_tables() {
+fn vip_without_tasks_stays_in_tables() {
     let built = build_with(&Assignments::from_iter([network(), service()]), &[], &[]);
     assert_eq!(
         built.tables.services,
@@ -179,7 +179,7 @@ fn a_vip_without_tasks_stands_in_the_tables() {
 }
 
 #[test]
-fn the_smaller_end_of_a_tunnel_counts() {
+fn tunnel_uses_smaller_mtu_of_both_ends() {
     let with_mtu = |index, mtu| {
         let mut items = peer(index);
         items.peers.values_mut().for_each(|peer| peer.mtu = mtu);
@@ -193,7 +193,7 @@ fn the_smaller_end_of_a_tunnel_counts() {
 }
 
 #[test]
-fn a_node_whose_agent_is_away_is_the_second_choice() {
+fn node_with_agent_down_is_deprioritized() {
     let all = Assignments::from_iter([
         network(),
         service(),
@@ -223,7 +223,7 @@ fn a_node_whose_agent_is_away_is_the_second_choice() {
 }
 
 #[test]
-fn backends_run_and_answer() {
+fn backends_are_running_and_reachable() {
     let all = Assignments::from_iter([
         network(),
         service(),
@@ -277,9 +277,9 @@ fn names_follow_the_same_rule_as_backends() {
 }
 
 #[test]
-fn local_endpoints_stand_before_any_manager_knows() {
+fn local_endpoints_are_added_before_managers_confirm() {
     let built = build_with(&Assignments::from_iter([network()]), &[], &[local(9, 31)]);
-    let plugged = LocalEndpoint {
+    let connected = LocalEndpoint {
         ifindex: 31,
         container: 31,
     };
@@ -287,7 +287,7 @@ fn local_endpoints_stand_before_any_manager_knows() {
         vni: 4097,
         address: address(9),
         node: SELF,
-        local: Some(plugged),
+        local: Some(connected),
     };
     assert_eq!(built.tables.endpoints, [expected]);
 }
@@ -309,7 +309,7 @@ fn published_ports_keep_dead_and_draining_tasks_in_their_rows() {
 }
 
 #[test]
-fn a_held_port_is_left_out() {
+fn port_in_use_is_skipped() {
     let port = |number| {
         BTreeSet::from([Port {
             protocol: Protocol::Tcp,
@@ -327,7 +327,7 @@ fn a_held_port_is_left_out() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said() {
+fn unsupported_entries_are_reported_as_problems() {
     let mut kind = published(8080);
     for published in kind.published.values_mut() {
         published.ports[0].protocol = ModelProtocol::Sctp as i32;
@@ -345,15 +345,15 @@ proptest! {
     /// A backend is never draining, never on a dead node, and always connected if it is local. No address
     /// appears twice in a network.
     #[test]
-    fn backends_can_answer(
+    fn backends_are_always_usable(
         tasks in proptest::collection::vec((3u8..250, 1u32..6, any::<bool>()), 0..40),
         dead in proptest::collection::vec(2u32..6, 0..3),
-        plugged in proptest::collection::btree_set(3u8..250, 0..20),
+        connected in proptest::collection::btree_set(3u8..250, 0..20),
     ) {
         let mut kinds = vec![network(), service()];
         kinds.extend(tasks.iter().map(|&(host, node, draining)| endpoint(host, node, draining)));
         let all = Assignments::from_iter(kinds);
-        let locals: Vec<ConnectedEndpoint> = plugged.iter().map(|&host| local(host, u32::from(host))).collect();
+        let locals: Vec<ConnectedEndpoint> = connected.iter().map(|&host| local(host, u32::from(host))).collect();
         let built = build_with(&all, &dead, &locals);
         for backend in &built.tables.services[0].backends {
             let item = all.endpoints.values().find(|item| item.addresses[0].ip() == *backend).unwrap();
@@ -369,7 +369,7 @@ proptest! {
 }
 
 #[test]
-fn tasks_that_ended_are_nowhere() {
+fn ended_tasks_are_in_no_table() {
     let all = Assignments::from_iter([
         network(),
         service(),
@@ -429,7 +429,7 @@ fn the_ports_of_a_service_share_their_lists() {
 }
 
 #[test]
-fn containers_reach_the_port_of_the_metrics_only_while_these_listen_there() {
+fn metrics_port_is_open_to_containers_only_while_listening() {
     for (listen, port) in [
         (None, None),
         (Some("0.0.0.0:7946"), Some(7946)),

@@ -69,8 +69,8 @@ mod tests {
     use super::*;
     use crate::core::floating_ips::{Interface, Placement};
 
-    fn homes(routed: &[bool]) -> Placements {
-        let home = |(n, &routed): (usize, &bool)| {
+    fn placements(routed: &[bool]) -> Placements {
+        let placement = |(n, &routed): (usize, &bool)| {
             let n = n as u8;
             let interface = Interface {
                 index: u32::from(n % 3) + 2,
@@ -81,51 +81,51 @@ mod tests {
                 router: None,
                 route: routed.then(|| IpNet::new(Ipv4Addr::new(10, n, 0, 0).into(), 24).unwrap()),
             };
-            let home = Placement {
+            let placement = Placement {
                 address: IpAddr::from([10, n, 0, 9]),
                 dedicated: false,
                 interface: Some(interface),
                 is_two_node: false,
                 unconfirmed: BTreeSet::new(),
             };
-            (u32::from(n), home)
+            (u32::from(n), placement)
         };
-        routed.iter().enumerate().map(home).collect()
+        routed.iter().enumerate().map(placement).collect()
     }
 
-    fn apply(standing: &mut Installed, changes: &[Change]) {
+    fn apply(installed: &mut Installed, changes: &[Change]) {
         for change in changes {
             match *change {
-                Change::AddRoute(at, subnet) => assert!(standing.routes.insert((at, subnet))),
+                Change::AddRoute(at, subnet) => assert!(installed.routes.insert((at, subnet))),
                 Change::AddAddress(at, address) => {
-                    standing.addresses.insert((at, address));
+                    installed.addresses.insert((at, address));
                 }
-                Change::RemoveAddress(at, address) => assert!(standing.addresses.remove(&(at, address))),
-                Change::RemoveRoute(at, subnet) => assert!(standing.routes.remove(&(at, subnet))),
+                Change::RemoveAddress(at, address) => assert!(installed.addresses.remove(&(at, address))),
+                Change::RemoveRoute(at, subnet) => assert!(installed.routes.remove(&(at, subnet))),
             }
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_stood_the_same_stands_after(
+        fn plan_converges_from_any_state(
             before in prop::collection::vec(any::<bool>(), 0..6),
             after in prop::collection::vec(any::<bool>(), 0..6),
             held_before: BTreeSet<u32>,
             held in prop::collection::btree_set(0u32..6, 0..6),
         ) {
-            let mut standing = Installed::default();
-            apply(&mut standing, &plan_changes(&homes(&before), &held_before, &Installed::default()));
-            let wanted = homes(&after);
-            let now = plan_changes(&wanted, &held, &standing);
-            apply(&mut standing, &now);
+            let mut installed = Installed::default();
+            apply(&mut installed, &plan_changes(&placements(&before), &held_before, &Installed::default()));
+            let desired = placements(&after);
+            let now = plan_changes(&desired, &held, &installed);
+            apply(&mut installed, &now);
             let mut fresh = Installed::default();
-            apply(&mut fresh, &plan_changes(&wanted, &held, &Installed::default()));
-            prop_assert_eq!(&standing, &fresh);
+            apply(&mut fresh, &plan_changes(&desired, &held, &Installed::default()));
+            prop_assert_eq!(&installed, &fresh);
             // A second run only extends the lifetimes.
-            let again = plan_changes(&wanted, &held, &standing);
+            let again = plan_changes(&desired, &held, &installed);
             prop_assert!(again.iter().all(|change| matches!(change, Change::AddAddress(..))));
-            prop_assert_eq!(again.len(), standing.addresses.len());
+            prop_assert_eq!(again.len(), installed.addresses.len());
         }
     }
 }

@@ -147,7 +147,7 @@ mod tests {
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 
     #[test]
-    fn both_forms_are_as_the_standard_says() {
+    fn gratuitous_arp_forms_match_standard() {
         let [request, reply] = gratuitous_arp(MAC, ADDRESS);
         let golden = [
             0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 1, 2, 0, 0, 0,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn told_at_once_and_then_for_a_minute() {
+    fn announces_immediately_then_repeats_for_a_minute() {
         let times: Vec<u128> = (0..)
             .map_while(announcement_delay)
             .map(|after| after.as_millis())
@@ -174,7 +174,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_answer_names_its_sender(mac: [u8; 6], address: [u8; 4], tail in prop::collection::vec(any::<u8>(), 0..20)) {
+        fn arp_reply_yields_its_sender(mac: [u8; 6], address: [u8; 4], tail in prop::collection::vec(any::<u8>(), 0..20)) {
             let mut bytes = gratuitous_arp(mac, address.into())[1].to_vec();
             bytes.extend(tail);
             prop_assert_eq!(parse_arp_reply(&bytes), Some((address.into(), mac)));
@@ -183,7 +183,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn random_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             if let Some((address, mac)) = parse_arp_reply(&bytes) {
                 prop_assert_eq!(&bytes[22..28], &mac);
                 prop_assert_eq!(&bytes[28..32], &address.octets());

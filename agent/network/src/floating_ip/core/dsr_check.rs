@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_the_node_meant_with_the_key_reads_it(sender_index: u32, receiver: u32, other: u32, flip in 0..SIGNED_LEN + 32) {
+        fn only_addressed_node_with_key_accepts_packet(sender_index: u32, receiver: u32, other: u32, flip in 0..SIGNED_LEN + 32) {
             let to = (receiver, Ipv4Addr::new(192, 0, 2, 2));
             let mut packet = build_packet(&key(1), (sender_index, Ipv4Addr::new(192, 0, 2, 9)), to, 7946);
             prop_assert_eq!(verify_packet(&key(1), receiver, &packet), Some(sender_index));
@@ -140,13 +140,13 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_no_packet(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn random_input_is_rejected(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             prop_assert_eq!(verify_packet(&key(1), 1, &bytes), None);
         }
     }
 
     #[test]
-    fn headers_are_as_the_standards_say() {
+    fn headers_match_standards() {
         let packet = build_packet(
             &key(1),
             (3, Ipv4Addr::new(192, 0, 2, 9)),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_and_is_not_heard_is_behind_a_filter() {
+    fn responsive_node_without_test_packets_is_filtered() {
         let mut foreign = DsrDetector::default();
         let both = BTreeSet::from([2, 3]);
         assert_eq!(

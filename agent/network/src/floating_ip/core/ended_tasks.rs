@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_and_is_still_among_the_items() {
+    fn finds_ended_tasks_that_are_still_assigned() {
         let items = Assignments::from_iter([
             task("runs", TaskState::Running),
             task("failed", TaskState::Running),

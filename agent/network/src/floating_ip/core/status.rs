@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_are_named_and_unknown_ones_left_open() {
+    fn rows_name_active_node_if_known() {
         let held = LeaseStatus {
             holder: Some(2),
             since_unix_ms: 1_700_000_000_123,

@@ -127,7 +127,7 @@ impl Worker {
                 .is_none_or(|placement| placement.address != old.address)
                 && let Err(error) = self.liveness.forget(old.address)
             {
-                tracing::warn!(error = %chain(&error), address = %old.address, "holder not forgotten");
+                tracing::warn!(error = %chain(&error), address = %old.address, "cannot clear the active node");
             }
         }
         let lease_status = self.sources.lease_statuses.borrow_and_update().clone();

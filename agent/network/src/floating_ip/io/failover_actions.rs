@@ -89,7 +89,10 @@ impl Sink for NodeSink {
                 .set_active_node(placement.address, status.holder, own_until_ns)
         };
         if let Err(error) = written {
-            self.report_error(format!("holder of {} not told: {error}", placement.address));
+            self.report_error(format!(
+                "cannot report the active node of {}: {error}",
+                placement.address
+            ));
         }
         let Some(interface) = &placement.interface else {
             return;

@@ -242,7 +242,7 @@ mod tests {
         items
     }
 
-    fn plugged() -> BTreeMap<String, ConnectedEndpoint> {
+    fn connected_endpoints() -> BTreeMap<String, ConnectedEndpoint> {
         let local = ConnectedEndpoint {
             alias_index: None,
             network_id: "app".into(),
@@ -259,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_leave_get_no_new_requests() {
-        let feed = build_config(&items(), &plugged()).unwrap();
+    fn draining_tasks_get_no_new_requests() {
+        let feed = build_config(&items(), &connected_endpoints()).unwrap();
         let service = &feed.services[0];
         assert_eq!(
             (service.name.as_str(), service.obstacle.as_str()),
@@ -273,7 +273,7 @@ mod tests {
 
     /// Packets to a network that the container is not on yet would leave the node.
     #[test]
-    fn no_task_is_told_before_the_gateway_is_on_its_network() {
+    fn config_has_no_tasks_until_gateway_joins_network() {
         let feed = build_config(&items(), &BTreeMap::new()).unwrap();
         assert!(feed.services[0].tasks.is_empty());
         assert!(!feed.services[0].obstacle.is_empty());
@@ -281,9 +281,9 @@ mod tests {
     }
 
     #[test]
-    fn a_host_name_leads_to_the_virtual_ip_or_else_to_the_tasks() {
+    fn host_name_resolves_to_vip_or_else_tasks() {
         let addresses = |items: &Assignments| {
-            build_config(items, &plugged()).unwrap().hosts["auth"]
+            build_config(items, &connected_endpoints()).unwrap().hosts["auth"]
                 .addresses
                 .clone()
         };

@@ -121,7 +121,7 @@ async fn serve_client(
             Ok(Err(error)) => {
                 return tracing::debug!(error = %chain(&error), "a process of the gateway has gone");
             }
-            Err(_) => return tracing::warn!("a process of the gateway does not answer"),
+            Err(_) => return tracing::warn!("a process of the gateway does not respond"),
         }
         loop {
             tokio::select! {

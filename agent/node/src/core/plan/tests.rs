@@ -54,7 +54,7 @@ fn with_history(mut desired: DesiredState, ids: &[&str]) -> DesiredState {
 struct Engine {
     observed: Observed,
     now: Millis,
-    made: u32,
+    created_count: u32,
     /// Task ids in the order their stop signal was sent, with the time.
     stopped: Vec<(String, Millis)>,
     /// How long the clients of a withdrawn task take to leave.
@@ -78,8 +78,8 @@ impl Engine {
                     !containers.values().any(|c| &c.task_id == task_id),
                     "name conflict"
                 );
-                self.made += 1;
-                let id = format!("c{}", self.made);
+                self.created_count += 1;
+                let id = format!("c{}", self.created_count);
                 let container = Container {
                     id: id.clone(),
                     task_id: task_id.clone(),
@@ -226,7 +226,10 @@ fn the_gateway_joins_networks_while_it_runs() {
     engine.settle(&on(&gateway, &["ingress"]));
     engine.settle(&on(&gateway, &["ingress", "app"]));
     let connected = &engine.observed.connected["a"];
-    assert!(connected.contains("app") && engine.made == 1, "{connected:?}");
+    assert!(
+        connected.contains("app") && engine.created_count == 1,
+        "{connected:?}"
+    );
     engine.settle(&on(&gateway, &["ingress"]));
     assert_eq!(engine.observed.connected["a"].len(), 1);
     // Only the gateway's networks change while it runs, so other containers are not checked.
@@ -237,7 +240,7 @@ fn the_gateway_joins_networks_while_it_runs() {
 
 proptest! {
     #[test]
-    fn it_converges_and_is_then_silent(first in sets(), second in sets(), steps in 0usize..12) {
+    fn plan_converges_and_then_has_no_actions(first in sets(), second in sets(), steps in 0usize..12) {
         let first = desired(first);
         let second = desired(second);
         let mut engine = Engine::default();
@@ -256,8 +259,8 @@ proptest! {
             };
             prop_assert!(fits, "{id} is {phase:?}");
         }
-        let strays = engine.phases().iter().filter(|(id, _)| !second.assignments.tasks.contains_key(id.as_str())).count();
-        prop_assert_eq!(strays, 0);
+        let orphans = engine.phases().iter().filter(|(id, _)| !second.assignments.tasks.contains_key(id.as_str())).count();
+        prop_assert_eq!(orphans, 0);
     }
 
     #[test]
@@ -300,7 +303,7 @@ proptest! {
 }
 
 #[test]
-fn who_is_in_no_table_stops_at_once() {
+fn task_in_no_table_stops_immediately() {
     let mut engine = Engine {
         now: 1000,
         connected: 500,
@@ -316,7 +319,7 @@ fn who_is_in_no_table_stops_at_once() {
 }
 
 #[test]
-fn the_engines_word_for_a_containers_end_is_enough_but_for_ports_of_the_node() {
+fn exit_event_suffices_unless_task_has_host_ports() {
     for (mode, enough) in [(PublishMode::Ingress, true), (PublishMode::Host, false)] {
         let port = PortConfig {
             publish_mode: mode as i32,
@@ -361,8 +364,8 @@ fn a_task_runs_when_it_is_healthy_and_fails_when_it_is_not() {
     set_health(&mut engine, Health::Unhealthy);
     let plan = engine.plan(&set);
     let first = plan.actions.first();
-    let told = matches!(first, Some(Action::Report { status, .. }) if status.unhealthy);
-    assert!(told, "out of the tables before the signal: {first:?}");
+    let reported = matches!(first, Some(Action::Report { status, .. }) if status.unhealthy);
+    assert!(reported, "out of the tables before the signal: {first:?}");
     engine.settle(&set);
     assert_eq!(engine.stopped.len(), 1);
     let (state, _, err) = last(&engine);
@@ -373,7 +376,7 @@ fn a_task_runs_when_it_is_healthy_and_fails_when_it_is_not() {
 }
 
 #[test]
-fn an_unhealthy_exit_is_told_with_its_code() {
+fn unhealthy_exit_is_reported_with_its_code() {
     let set = desired(vec![task("t", TaskState::Running)]);
     let mut engine = Engine::default();
     engine.settle(&set);
@@ -389,7 +392,7 @@ fn an_unhealthy_exit_is_told_with_its_code() {
 }
 
 #[test]
-fn a_task_that_takes_another_s_place_runs_when_it_listens() {
+fn replacement_task_is_running_once_it_listens() {
     let beside = TaskAssignment {
         runs_when_listening: true,
         ..task("t", TaskState::Running)
@@ -427,7 +430,7 @@ fn exits(code: i64) -> Engine {
 }
 
 #[test]
-fn ends_are_told_in_swarm_s_words() {
+fn exit_messages_match_swarm() {
     let failed = exits(137);
     let expected = (
         TaskState::Failed as i32,
@@ -474,20 +477,23 @@ fn a_task_in_the_history_does_not_run() {
 }
 
 #[test]
-fn a_start_is_told_step_by_step() {
+fn start_reports_each_step() {
     let set = desired(vec![task("t", TaskState::Running)]);
     let mut engine = Engine::default();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for _ in 0..4 {
         let plan = engine.plan(&set);
         for action in &plan.actions {
             if let Action::Report { status, .. } = action {
-                told.push(status.message.clone());
+                reported.push(status.message.clone());
             }
             engine.act(action);
         }
     }
-    assert_eq!(told, ["accepted", "preparing", "prepared", "starting", "started"]);
+    assert_eq!(
+        reported,
+        ["accepted", "preparing", "prepared", "starting", "started"]
+    );
 }
 
 #[test]
@@ -498,11 +504,11 @@ fn a_container_removed_by_hand_is_a_failure() {
     engine.observed.containers.clear();
     engine.settle(&set);
     assert_eq!(last(&engine).0, TaskState::Failed as i32);
-    assert_eq!(engine.made, 1, "not made anew: the managers decide");
+    assert_eq!(engine.created_count, 1, "not recreated: the managers decide");
 }
 
 #[test]
-fn what_is_busy_or_waits_is_left_alone() {
+fn busy_or_waiting_tasks_are_skipped() {
     let set = desired(vec![task("t", TaskState::Running), task("u", TaskState::Running)]);
     let mut observed = Observed::default();
     observed.busy.insert("t".into());

@@ -87,8 +87,8 @@ async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
         newest_level: feature_level::LATEST,
         clock: Clock::default(),
     };
-    let made = skep_manager::init(directory, listen, &listen.to_string(), params).await;
-    made.unwrap().0
+    let created = skep_manager::init(directory, listen, &listen.to_string(), params).await;
+    created.unwrap().0
 }
 
 async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) -> RunningManager {
@@ -127,14 +127,14 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
     let index = || nodes[0].manager.state().borrow().index;
     let before = index();
     // A new certificate is written to this temporary path first.
-    let in_the_way = nodes[1].directory.path().join("node.crt.new");
-    std::fs::create_dir(&in_the_way).unwrap();
+    let blocker = nodes[1].directory.path().join("node.crt.new");
+    std::fs::create_dir(&blocker).unwrap();
     tokio::time::sleep(CERT_LIFETIME.mul_f64(0.85)).await;
     let stored = Identity::load(nodes[1].directory.path(), None).unwrap().unwrap();
     assert_eq!(stored.cert_pem, first_certificates[1]);
     assert_ne!(nodes[1].identity.borrow().cert_pem, first_certificates[1]);
-    std::fs::remove_dir(&in_the_way).unwrap();
-    let begin = Instant::now();
+    std::fs::remove_dir(&blocker).unwrap();
+    let start = Instant::now();
     while Identity::load(nodes[1].directory.path(), None)
         .unwrap()
         .unwrap()
@@ -142,7 +142,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
         == first_certificates[1]
     {
         assert!(
-            begin.elapsed() < Duration::from_secs(30),
+            start.elapsed() < Duration::from_secs(30),
             "the new one is never stored"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -165,17 +165,17 @@ async fn managers_outlive_their_first_certificates() {
 }
 
 #[skep_sim_kernel::test]
-async fn so_they_do_with_a_clock_that_is_months_ahead() {
+async fn certificates_renew_with_clock_months_ahead() {
     outlive_their_first_certificates(100).await;
 }
 
 #[skep_sim_kernel::test]
-async fn so_they_do_with_a_clock_that_is_months_behind() {
+async fn certificates_renew_with_clock_months_behind() {
     outlive_their_first_certificates(-100).await;
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
+async fn demotion_cancels_pending_raft_join() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = first(directory.path(), free_address()).await;
     // Nothing listens at that address.

@@ -7,7 +7,7 @@ use super::*;
 const INSPECT: &str = "GET /containers/web/json";
 
 #[tokio::test(start_paused = true)]
-async fn the_event_of_an_exit_ends_the_task_while_the_engine_answers_no_inspection() {
+async fn exit_event_ends_task_while_inspections_hang() {
     let node = Node::start(&[("web", None)]);
     sleep(SETTLE_TIME).await;
     node.engine.script().held.insert(INSPECT.into());
@@ -17,7 +17,7 @@ async fn the_event_of_an_exit_ends_the_task_while_the_engine_answers_no_inspecti
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outdated_answer_to_an_inspection_does_not_hide_an_exit() {
+async fn stale_inspection_does_not_hide_exit() {
     let node = Node::start(&[("web", None)]);
     sleep(SETTLE_TIME).await;
     node.engine.script().late.insert(INSPECT.into());
@@ -31,7 +31,7 @@ async fn an_outdated_answer_to_an_inspection_does_not_hide_an_exit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_of_no_task_are_neither_listed_nor_inspected() {
+async fn non_task_containers_are_not_listed_or_inspected() {
     let node = Node::start(&[]);
     sleep(SETTLE_TIME).await;
     let event = json!({"Type": "container", "Action": "start", "Actor": {"ID": "plain"}});

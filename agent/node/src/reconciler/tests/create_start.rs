@@ -6,7 +6,7 @@ use super::*;
 const START: &str = "POST /containers/web/start";
 
 #[tokio::test(start_paused = true)]
-async fn a_create_whose_answer_is_lost_makes_no_second_container() {
+async fn lost_create_response_causes_no_duplicate_container() {
     let node = Node::start(&[]);
     node.engine.script().late.insert(CREATE.into());
     node.assign("web", Assigned, None);
@@ -62,7 +62,7 @@ async fn a_task_that_is_deleted_during_its_start_is_stopped_before_it_is_removed
 }
 
 #[tokio::test(start_paused = true)]
-async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no_more() {
+async fn creates_are_limited_and_shutdown_awaits_only_those_in_flight() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(CREATE.into());
     for n in 0..parallel_starts() + 3 {
@@ -81,7 +81,7 @@ async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_gives_up_on_a_start_that_hangs_and_stops_no_container() {
+async fn shutdown_abandons_hung_start_and_stops_no_container() {
     let node = Node::start(&[("stays", None)]);
     node.assign("web", Assigned, Some(Fault::StartHangs));
     sleep(SHORT_TIMEOUT).await;

@@ -90,7 +90,11 @@ impl ScriptedEngine {
     }
 
     pub fn count(&self, call: &str) -> usize {
-        self.script().calls.iter().filter(|made| *made == call).count()
+        self.script()
+            .calls
+            .iter()
+            .filter(|recorded| *recorded == call)
+            .count()
     }
 
     /// Returns the pulls and the calls that change a container, in order.
@@ -121,10 +125,10 @@ impl ScriptedEngine {
         self.script().calls.push(call.clone());
         self.script().queries.insert(call.clone(), query);
         self.wait_while(|script| script.held.contains(&call)).await;
-        let answer = self.script().respond(&words, &body);
+        let response = self.script().respond(&words, &body);
         self.wait_while(|script| script.late.contains(&call)).await;
-        match answer {
-            Some(answer) => Ok(answer),
+        match response {
+            Some(response) => Ok(response),
             None => std::future::pending().await,
         }
     }

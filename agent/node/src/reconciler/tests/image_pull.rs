@@ -32,7 +32,7 @@ async fn only_a_tag_is_pulled_again_and_a_refusal_leaves_the_local_image_in_use(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_registry_is_given_up_sooner_for_an_image_that_the_node_has() {
+async fn pull_timeout_is_shorter_for_local_image() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "has", "local");
@@ -49,7 +49,7 @@ async fn a_silent_registry_is_given_up_sooner_for_an_image_that_the_node_has() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pull_that_hangs_is_given_up_when_its_task_is_withdrawn_or_deleted() {
+async fn hung_pull_is_cancelled_when_task_is_withdrawn_or_deleted() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "withdrawn", MISSING_IMAGE);
@@ -64,7 +64,7 @@ async fn a_pull_that_hangs_is_given_up_when_its_task_is_withdrawn_or_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pulls_that_hang_do_not_delay_a_task_whose_image_is_there() {
+async fn hung_pulls_do_not_delay_task_with_local_image() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());
     for n in 0..parallel_starts() {

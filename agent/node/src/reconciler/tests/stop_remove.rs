@@ -6,7 +6,7 @@ const STOP: &str = "POST /containers/web/stop";
 const REMOVE: &str = "DELETE /containers/web";
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_that_hangs_is_repeated_and_its_task_does_not_count_as_shut_down() {
+async fn hung_stop_is_retried_and_task_is_not_reported_shut_down() {
     let node = Node::start(&[("web", None), ("other", None)]);
     node.engine.script().held.insert(STOP.into());
     node.set_desired_state("web", TaskState::Shutdown);
@@ -21,7 +21,7 @@ async fn a_stop_that_hangs_is_repeated_and_its_task_does_not_count_as_shut_down(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_gets_the_whole_grace_period_of_its_task_or_ten_seconds() {
+async fn stop_uses_task_grace_period_or_ten_seconds() {
     let node = Node::start(&[("web", None), ("default", None)]);
     node.engine.script().held.insert(STOP.into());
     node.edit("web", |task| {
@@ -38,7 +38,7 @@ async fn a_stop_gets_the_whole_grace_period_of_its_task_or_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_fails_is_repeated_with_growing_pauses_after_the_task_is_gone() {
+async fn failed_removal_is_retried_with_backoff_after_task_is_gone() {
     let node = Node::start(&[("web", Some(Fault::RemoveFails))]);
     node.change(|items| items.tasks.clear());
     sleep(SEVERAL_LIST_INTERVALS).await;

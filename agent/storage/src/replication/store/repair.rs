@@ -23,7 +23,7 @@ use crate::replication::layout::{Head, Layout, file_error, remove};
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);
     if if_found(fs::metadata(&path))
-        .map_err(file_error("look for", &path))?
+        .map_err(file_error("check for", &path))?
         .is_some()
     {
         // Skip the files that this state has removed, because the history needs them unchanged.
@@ -55,7 +55,7 @@ pub fn prepare_for_writing(layout: &Layout, check_cancelled: CancelCheck) -> Res
     disk::create_dir_all(&layout.files()).map_err(file_error("create", &layout.files()))?;
     match check(layout, check_cancelled) {
         Err(Error::Damaged(reason)) => {
-            tracing::warn!(reason, "a copy of volumes is damaged, and starts afresh");
+            tracing::warn!(reason, "a standby copy is damaged; replication restarts");
             layout.write_head(&Head::default())?;
             check(layout, check_cancelled)
         }
@@ -112,7 +112,7 @@ fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
                 new_head.status.history_bytes = new_head.status.history_bytes.saturating_add(entry.bytes);
             }
             Err(Error::Damaged(reason)) => {
-                tracing::warn!(reason, "a copy of volumes loses a part of its history");
+                tracing::warn!(reason, "a standby copy loses some recovery points");
                 return layout.write_head(&new_head).map(|()| new_head);
             }
             Err(error) => return Err(error),
@@ -122,7 +122,7 @@ fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
 }
 
 fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> Result<(), Error> {
-    let found = if_found(fs::metadata(&path)).map_err(file_error("look at", &path))?;
+    let found = if_found(fs::metadata(&path)).map_err(file_error("inspect", &path))?;
     match found.filter(|found| found.len() == size) {
         // `unpack` has hard-linked the file into a volume, whose data must not change. Replace the link with
         // a copy.

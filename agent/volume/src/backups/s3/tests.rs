@@ -34,7 +34,7 @@ fn a_location_names_a_bucket_and_a_prefix() {
 
 /// A list that lacks files would make their data look unused.
 #[test]
-fn only_a_complete_list_counts() {
+fn incomplete_listing_is_rejected() {
     let list = |end: &str| {
         parse_page(&format!(
             "<ListBucketResult><Contents><Key>p/data/ab</Key><Size>7</Size></Contents>{end}"

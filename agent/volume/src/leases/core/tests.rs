@@ -470,7 +470,7 @@ fn the_simulation_finds_planted_bugs() {
 }
 
 #[test]
-fn the_tasks_run_on_without_managers_and_on_the_side_of_a_witness() {
+fn tasks_keep_running_without_managers_if_witness_is_reachable() {
     for seed in 0..8 {
         let mut sim = Sim::armed(seed);
         let witnesses = sim.state.volume_leases.values().next().unwrap().witnesses.clone();
@@ -488,7 +488,7 @@ fn the_tasks_run_on_without_managers_and_on_the_side_of_a_witness() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_freezes_first_and_thaws_if_it_is_back_in_time() {
+fn partitioned_node_freezes_first_and_thaws_if_back_in_time() {
     let mut sim = Sim::armed(1);
     sim.partition(&[SOURCE]);
     sim.set_down(SOURCE, true);
@@ -503,7 +503,7 @@ fn a_node_that_is_cut_off_freezes_first_and_thaws_if_it_is_back_in_time() {
 }
 
 #[test]
-fn a_machine_that_wakes_from_a_pause_freezes_at_its_first_renewal() {
+fn resumed_machine_freezes_at_first_renewal() {
     let mut sim = Sim::armed(1);
     sim.hosts[SOURCE].pause = Some((usize::MAX, true));
     sim.set_down(SOURCE, true);
@@ -514,7 +514,7 @@ fn a_machine_that_wakes_from_a_pause_freezes_at_its_first_renewal() {
 }
 
 #[test]
-fn a_node_that_reaches_the_managers_but_no_witness_gives_its_lease_up_before_it_freezes() {
+fn node_without_witnesses_releases_lease_before_freezing() {
     let mut sim = Sim::armed(1);
     sim.cuts
         .extend((1..sim.hosts.len()).map(|witness| (SOURCE, witness)));
@@ -523,7 +523,7 @@ fn a_node_that_reaches_the_managers_but_no_witness_gives_its_lease_up_before_it_
 }
 
 #[test]
-fn only_the_right_key_signs_a_packet() {
+fn packet_with_wrong_key_is_rejected() {
     let message = Message {
         epoch: 7,
         ..Message::default()

@@ -46,7 +46,7 @@ impl Witness {
     }
 
     /// Votes for a failover if the managers request a vote, and this witness has granted no renewal for the
-    /// whole failover delay. If the managers have marked the lease as lost, votes at once.
+    /// full failover delay. If the managers have marked the lease as lost, votes at once.
     pub fn vote_if_due(&mut self, assignment: &LeaseAssignment, now: Duration) {
         let granted_at = *self.granted_at.entry(assignment.terms.id.clone()).or_insert(now);
         let is_silent =

@@ -14,7 +14,7 @@ use crate::test_timeline::Timeline;
 /// The witness is unreachable from second 10 to second 100. Docker hangs from second 10 on.
 struct Scripted {
     log: Timeline,
-    folder: TempDir,
+    dir: TempDir,
     key: String,
     response: RefCell<Option<Vec<u8>>>,
 }
@@ -29,7 +29,7 @@ impl Scripted {
             .insert("witness".into(), "127.0.0.1".into());
         let host = Scripted {
             log: Timeline::new(),
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             key: key_for(&lease.assignment.terms, "witness"),
             response: RefCell::default(),
         };
@@ -41,11 +41,11 @@ impl Scripted {
     }
 
     fn files(&self) -> Files {
-        Files::new(self.folder.path(), self.folder.path())
+        Files::new(self.dir.path(), self.dir.path())
     }
 
     fn freezer(&self) -> PathBuf {
-        self.folder.path().join("cgroup.freeze")
+        self.dir.path().join("cgroup.freeze")
     }
 
     async fn is_frozen_at(&self, second: u64) -> bool {

@@ -18,22 +18,22 @@ use crate::local::store::Store;
 
 const NO_CONTAINERS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n[]";
 
-/// A node with the folders `a` and `b`, which hold `old`.
+/// A node with the directories `a` and `b`, which hold `old`.
 struct Node {
     root: TempDir,
     store: Store,
     item: MoveAssignment,
     /// One Docker request fails when this reaches 0.
-    answers: Arc<AtomicIsize>,
+    failure_countdown: Arc<AtomicIsize>,
 }
 
 impl Node {
     fn new() -> Node {
         let root = tempfile::tempdir().unwrap();
         let socket = root.path().join("engine.sock");
-        let answers = Arc::new(AtomicIsize::new(-1));
+        let failure_countdown = Arc::new(AtomicIsize::new(-1));
         let listener = UnixListener::bind(&socket).unwrap();
-        let left = answers.clone();
+        let left = failure_countdown.clone();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
@@ -43,10 +43,10 @@ impl Node {
             }
         });
         let dirs = ["a", "b"].map(|name| root.path().join("data").join(name));
-        dirs.iter().for_each(|folder| fill(folder.clone(), "old"));
+        dirs.iter().for_each(|dir| fill(dir.clone(), "old"));
         let item = MoveAssignment {
             id: "m".into(),
-            volumes: dirs.iter().map(|folder| folder.display().to_string()).collect(),
+            volumes: dirs.iter().map(|dir| dir.display().to_string()).collect(),
             ..MoveAssignment::default()
         };
         let store = Store {
@@ -57,11 +57,11 @@ impl Node {
             root,
             store,
             item,
-            answers,
+            failure_countdown,
         }
     }
 
-    /// A target that has received `new` for both folders.
+    /// A target that has received `new` for both directories.
     fn target() -> Node {
         let node = Node::new();
         for (number, volume) in node.item.volumes.iter().enumerate() {
@@ -71,11 +71,11 @@ impl Node {
     }
 
     fn break_after(&self, requests: isize) {
-        self.answers.store(requests, Ordering::Relaxed);
+        self.failure_countdown.store(requests, Ordering::Relaxed);
     }
 
-    /// Each folder as `NAME=CONTENT`, without the time in the name.
-    fn folders(&self) -> String {
+    /// Each directory as `NAME=CONTENT`, without the time in the name.
+    fn contents(&self) -> String {
         let entries = fs::read_dir(self.root.path().join("data"))
             .unwrap()
             .map(Result::unwrap);
@@ -105,24 +105,24 @@ fn fill(dir: PathBuf, content: &str) {
 }
 
 #[tokio::test]
-async fn an_installation_that_broke_off_is_completed() {
-    for answers in 0..3 {
+async fn interrupted_install_is_completed() {
+    for requests in 0..3 {
         let node = Node::target();
         assert!(!node.store.has_all(&node.item).await.unwrap());
-        node.break_after(answers);
-        assert_eq!(node.store.install(&node.item).await.is_ok(), answers == 2);
+        node.break_after(requests);
+        assert_eq!(node.store.install(&node.item).await.is_ok(), requests == 2);
         assert!(node.store.has_all(&node.item).await.unwrap());
         node.break_after(-1);
         node.store.install(&node.item).await.unwrap();
         for _ in 0..2 {
             assert_eq!(node.store.clean_up(&node.item, true).await.unwrap().len(), 2);
-            assert_eq!(node.folders(), "a=new a.replaced=old b=new b.replaced=old");
+            assert_eq!(node.contents(), "a=new a.replaced=old b=new b.replaced=old");
         }
     }
 }
 
 #[tokio::test]
-async fn a_failed_move_puts_the_old_data_back_and_deletes_no_copy_that_was_in_place() {
+async fn failed_move_restores_old_data_and_keeps_installed_copies() {
     let outcomes = [
         "a=old b=old",
         "a=old a.unused=new b=old",
@@ -140,7 +140,7 @@ async fn a_failed_move_puts_the_old_data_back_and_deletes_no_copy_that_was_in_pl
             );
             node.break_after(-1);
             node.store.clean_up(&node.item, false).await.unwrap();
-            assert_eq!(node.folders(), outcome);
+            assert_eq!(node.contents(), outcome);
         }
     }
 }
@@ -151,11 +151,11 @@ async fn the_source_retains_its_data_only_once() {
     node.break_after(1);
     assert!(node.store.retain_data(&node.item).await.is_err());
     assert_eq!(node.store.retain_data(&node.item).await.unwrap().len(), 2);
-    assert_eq!(node.folders(), "a.moved=old b.moved=old");
-    // The data has come back. Managers that were restored from a backup ask for the same step again.
+    assert_eq!(node.contents(), "a.moved=old b.moved=old");
+    // The data has come back. Managers that were restored from a backup request the same step again.
     fill(PathBuf::from(&node.item.volumes[0]), "new");
     node.store.retain_data(&node.item).await.unwrap();
-    assert_eq!(node.folders(), "a=new a.moved=old b.moved=old");
+    assert_eq!(node.contents(), "a=new a.moved=old b.moved=old");
 }
 
 #[tokio::test]
@@ -166,11 +166,11 @@ async fn data_is_never_renamed_onto_other_data() {
         "other",
     );
     assert!(!node.store.install(&node.item).await.unwrap_err().is_transient);
-    assert!(node.folders().contains("a=old a.replaced=other b=old"));
+    assert!(node.contents().contains("a=old a.replaced=other b=old"));
 }
 
 #[tokio::test]
-async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
+async fn copy_with_symlink_at_mount_point_is_not_installed() {
     let mut node = Node::new();
     let live = PathBuf::from(&node.item.volumes[0]);
     let paths = VolumePaths::new(live.clone(), "m", 0);

@@ -19,7 +19,7 @@ fn source(number: u32) -> Source {
 }
 
 #[test]
-fn a_client_over_its_share_loses_the_place_that_waited_longest() {
+fn client_over_limit_loses_oldest_connection() {
     let mut table = Table::new(LIMITS);
     let (first, _) = table.insert(source(1), START, 0);
     for handle in 1..4 {
@@ -31,7 +31,7 @@ fn a_client_over_its_share_loses_the_place_that_waited_longest() {
 }
 
 #[test]
-fn the_client_with_most_places_makes_room() {
+fn evicts_client_with_most_connections() {
     let mut table = Table::new(LIMITS);
     let (first, _) = table.insert(source(9), START, 0);
     for handle in 1..16 {
@@ -43,7 +43,7 @@ fn the_client_with_most_places_makes_room() {
 }
 
 #[test]
-fn a_whole_ipv6_prefix_pushes_out_only_itself() {
+fn flood_from_ipv6_prefix_evicts_only_itself() {
     let mut table = Table::new(LIMITS);
     for _ in 0..2 {
         table.insert(source(1), START, "honest");
@@ -56,7 +56,7 @@ fn a_whole_ipv6_prefix_pushes_out_only_itself() {
 }
 
 #[test]
-fn a_young_place_gives_way_only_to_a_client_with_fewer_places() {
+fn new_connection_yields_only_to_client_with_fewer() {
     let mut table = Table::new(Limits {
         grace: SECOND,
         ..LIMITS
@@ -70,7 +70,7 @@ fn a_young_place_gives_way_only_to_a_client_with_fewer_places() {
 }
 
 #[test]
-fn a_pinned_place_stays() {
+fn pinned_connection_is_not_evicted() {
     let mut table = Table::new(LIMITS);
     for handle in 0..4 {
         let (number, _) = table.insert(source(1), START, handle);
@@ -81,7 +81,7 @@ fn a_pinned_place_stays() {
 
 proptest! {
     #[test]
-    fn no_limit_is_passed_and_nothing_is_left(
+    fn limits_hold_and_no_entry_leaks(
         steps in proptest::collection::vec((0u32..12, 0u8..8), 0..200),
         grace in 0u32..20,
     ) {

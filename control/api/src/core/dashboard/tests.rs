@@ -40,7 +40,7 @@ fn state(services: Vec<Service>, tasks: Vec<Task>) -> Arc<ClusterState> {
     })
 }
 
-fn scene(state: &Arc<ClusterState>) -> SnapshotInput {
+fn snapshot_input(state: &Arc<ClusterState>) -> SnapshotInput {
     SnapshotInput {
         state: Arc::clone(state),
         ..SnapshotInput::default()
@@ -52,7 +52,7 @@ fn read(text: &str) -> Value {
 }
 
 #[test]
-fn only_what_changed_is_told() {
+fn delta_contains_only_changes() {
     let old = state(
         vec![service("web", 1), service("db", 1)],
         vec![task("t1", 1, TaskState::Running, 1)],
@@ -62,27 +62,27 @@ fn only_what_changed_is_told() {
         .insert("web-id".to_string(), Arc::new(service("web", 2)));
     new.services.remove("db-id");
     let new = Arc::new(new);
-    let before = build_snapshot(&scene(&old), None);
-    let whole = read(&full_event(&before, 5_000_000, "node1", true));
-    assert_eq!(whole["at"], 5);
-    assert_eq!(whole["self"], "node1");
-    assert_eq!(whole["can_change"], true);
-    assert_eq!(whole["tasks"]["t1"]["name"], "web.1");
-    assert_eq!(whole["services"]["web-id"]["running"], 1);
+    let before = build_snapshot(&snapshot_input(&old), None);
+    let full = read(&full_event(&before, 5_000_000, "node1", true));
+    assert_eq!(full["at"], 5);
+    assert_eq!(full["self"], "node1");
+    assert_eq!(full["can_change"], true);
+    assert_eq!(full["tasks"]["t1"]["name"], "web.1");
+    assert_eq!(full["services"]["web-id"]["running"], 1);
 
-    let after = build_snapshot(&scene(&new), Some((&scene(&old), &before)));
-    let told = read(&delta_event(&before, &after, 0).unwrap());
-    assert_eq!(told["services"]["web-id"]["wanted"], 2);
-    assert!(told["services"].as_object().unwrap().contains_key("db-id"));
-    assert_eq!(told["services"]["db-id"], Value::Null);
-    assert_eq!(told.as_object().unwrap().len(), 2, "{told}");
-    let same = build_snapshot(&scene(&new), Some((&scene(&new), &after)));
+    let after = build_snapshot(&snapshot_input(&new), Some((&snapshot_input(&old), &before)));
+    let delta = read(&delta_event(&before, &after, 0).unwrap());
+    assert_eq!(delta["services"]["web-id"]["wanted"], 2);
+    assert!(delta["services"].as_object().unwrap().contains_key("db-id"));
+    assert_eq!(delta["services"]["db-id"], Value::Null);
+    assert_eq!(delta.as_object().unwrap().len(), 2, "{delta}");
+    let same = build_snapshot(&snapshot_input(&new), Some((&snapshot_input(&new), &after)));
     assert_eq!(delta_event(&after, &same, 0), None);
     assert!(Arc::ptr_eq(&same.tasks["t1"], &before.tasks["t1"]));
 }
 
 #[test]
-fn of_the_past_of_a_slot_only_the_last_task_is_shown() {
+fn shows_only_last_finished_task_of_slot() {
     let state = state(
         vec![],
         vec![
@@ -92,13 +92,13 @@ fn of_the_past_of_a_slot_only_the_last_task_is_shown() {
             task("other", 2, TaskState::Failed, 1),
         ],
     );
-    let picture = build_snapshot(&scene(&state), None);
-    let shown: Vec<&str> = picture.tasks.keys().map(String::as_str).collect();
+    let snapshot = build_snapshot(&snapshot_input(&state), None);
+    let shown: Vec<&str> = snapshot.tasks.keys().map(String::as_str).collect();
     assert_eq!(shown, ["other", "runs", "second"]);
 }
 
 #[test]
-fn hosts_stand_in_rules() {
+fn extracts_hosts_from_rules() {
     let mut spec = service("web", 1).spec;
     assert_eq!(hosts(&spec, true), Vec::<&str>::new());
     spec.labels.insert("skep.http.port".to_string(), "80".to_string());

@@ -8,10 +8,10 @@ use crate::clock::Clock;
 use crate::rpc::wire::LogRequest;
 
 fn leading(capacity: usize) -> (Dispatcher, mpsc::Receiver<NodeEvent>) {
-    let (sender, mut news) = mpsc::channel(capacity);
+    let (sender, mut events) = mpsc::channel(capacity);
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
-    dispatcher.begin(&mut news);
-    (dispatcher, news)
+    dispatcher.begin(&mut events);
+    (dispatcher, events)
 }
 
 fn open(dispatcher: &Dispatcher) -> OpenedSession {
@@ -21,15 +21,15 @@ fn open(dispatcher: &Dispatcher) -> OpenedSession {
         .unwrap()
 }
 
-fn orders(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
+fn send_requests(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
     join_all((0..count).map(|_| dispatcher.send_request("n1", ManagerMessage::Log(LogRequest::default()))))
 }
 
 #[test]
-fn a_copied_disk_takes_no_session_from_its_original() {
-    let (dispatcher, _news) = leading(16);
-    let home = "10.0.0.1".parse().ok();
-    let away = "10.0.0.2".parse().ok();
+fn cloned_node_cannot_take_over_session() {
+    let (dispatcher, _events) = leading(16);
+    let original_ip = "10.0.0.1".parse().ok();
+    let clone_ip = "10.0.0.2".parse().ok();
     let open = |source| {
         let hello = NodeStatus {
             address: "10.0.0.1".to_string(),
@@ -39,20 +39,20 @@ fn a_copied_disk_takes_no_session_from_its_original() {
             .open("n1", source, hello)
             .map(|opened| opened.is_some())
     };
-    assert_eq!(open(away), Ok(true));
+    assert_eq!(open(clone_ip), Ok(true));
     // The original takes over and keeps its session. Its agent may restart.
-    assert_eq!(open(home), Ok(true));
-    assert_eq!(open(home), Ok(true));
-    let text = open(away).unwrap_err().to_string();
+    assert_eq!(open(original_ip), Ok(true));
+    assert_eq!(open(original_ip), Ok(true));
+    let text = open(clone_ip).unwrap_err().to_string();
     assert!(text.contains("at 10.0.0.1, is this node already"), "{text}");
-    assert!(dispatcher.check_source("n1", away).is_err());
+    assert!(dispatcher.check_source("n1", clone_ip).is_err());
     dispatcher.drop_session("n1");
-    assert_eq!(open(away), Ok(true));
+    assert_eq!(open(clone_ip), Ok(true));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_node_gets_every_order() {
-    let (dispatcher, _news) = leading(16);
+async fn slow_node_receives_every_request() {
+    let (dispatcher, _events) = leading(16);
     let mut session = open(&dispatcher);
     let node = async {
         for _ in 0..200 {
@@ -63,16 +63,16 @@ async fn a_slow_node_gets_every_order() {
             ));
         }
     };
-    let (told, ()) = tokio::join!(orders(&dispatcher, 200), node);
-    assert_eq!(told, [true; 200]);
+    let (sent, ()) = tokio::join!(send_requests(&dispatcher, 200), node);
+    assert_eq!(sent, [true; 200]);
 }
 
 #[tokio::test]
-async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
-    let (dispatcher, _news) = leading(16);
+async fn queued_requests_do_not_block_messages_and_end_with_session() {
+    let (dispatcher, _events) = leading(16);
     let mut session = open(&dispatcher);
-    let mut told = std::pin::pin!(orders(&dispatcher, REQUEST_QUEUE_CAPACITY + 1));
-    assert!(told.as_mut().now_or_never().is_none());
+    let mut sent = std::pin::pin!(send_requests(&dispatcher, REQUEST_QUEUE_CAPACITY + 1));
+    assert!(sent.as_mut().now_or_never().is_none());
     dispatcher.broadcast_commit_proof(&CommitProof::default());
     assert!(matches!(
         session.messages.try_recv(),
@@ -80,12 +80,12 @@ async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
     ));
     assert!(matches!(session.messages.try_recv(), Ok(ManagerMessage::Seen(_))));
     dispatcher.drop_session("n1");
-    assert_eq!(told.await.pop(), Some(false));
+    assert_eq!(sent.await.pop(), Some(false));
 }
 
 #[tokio::test]
-async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
-    let (dispatcher, mut news) = leading(1);
+async fn new_term_discards_old_events() {
+    let (dispatcher, mut events) = leading(1);
     // The session's first node status fills the queue, and a second one waits for free capacity.
     let session = open(&dispatcher);
     let mut waiting = std::pin::pin!(dispatcher.handle_message(
@@ -95,9 +95,9 @@ async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
     ));
     assert!(waiting.as_mut().now_or_never().is_none());
     dispatcher.end();
-    dispatcher.begin(&mut news);
+    dispatcher.begin(&mut events);
     waiting.await;
-    assert!(news.try_recv().is_err());
+    assert!(events.try_recv().is_err());
     open(&dispatcher);
-    assert!(matches!(news.try_recv(), Ok(NodeEvent::Node(_))));
+    assert!(matches!(events.try_recv(), Ok(NodeEvent::Node(_))));
 }

@@ -54,25 +54,25 @@ async fn is_released(session: &mut Session) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_gets_a_welcome_then_everything_then_only_differences() {
+async fn session_gets_welcome_then_complete_then_incremental() {
     let leader = dispatching();
     let mut a = leader.open("a");
-    let words = a.read().await;
+    let messages = a.read().await;
     assert!(matches!(
-        words[..],
+        messages[..],
         [ManagerMessage::Welcome(_), ManagerMessage::Assignments(_)]
     ));
     assert_eq!(a.items.peers.len(), 2);
     move_node(&leader, "b", 2);
-    let words = a.read().await;
-    let [ManagerMessage::Assignments(difference)] = &words[..] else {
-        panic!("{} words", words.len());
+    let messages = a.read().await;
+    let [ManagerMessage::Assignments(difference)] = &messages[..] else {
+        panic!("{} words", messages.len());
     };
     assert_eq!(Vec::from_iter(difference.changes.put.peers.keys()), ["b"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_does_not_concern_a_node_is_not_sent_and_needs_no_acknowledgement() {
+async fn unrelated_change_is_not_sent_and_needs_no_ack() {
     let leader = dispatching();
     let mut a = leader.open("a");
     a.read().await;
@@ -87,7 +87,7 @@ async fn a_change_that_does_not_concern_a_node_is_not_sent_and_needs_no_acknowle
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_node_delays_no_other_and_catches_up_without_a_further_change() {
+async fn slow_node_catches_up_without_blocking_others() {
     let leader = dispatching();
     let mut slow = leader.open("a");
     let mut quick = leader.open("b");
@@ -102,7 +102,7 @@ async fn a_slow_node_delays_no_other_and_catches_up_without_a_further_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_gets_no_items_before_the_state_knows_its_first_session() {
+async fn no_assignments_before_first_session_is_recorded() {
     let leader = dispatching();
     leader.log.edit_node("a", |node| node.had_session = false);
     let mut a = leader.open("a");
@@ -114,7 +114,7 @@ async fn a_node_gets_no_items_before_the_state_knows_its_first_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_is_not_sent_an_empty_set_and_is_forgotten() {
+async fn removed_node_is_dropped_without_empty_set() {
     let leader = dispatching();
     let mut a = leader.open("a");
     a.heartbeat(0);
@@ -126,7 +126,7 @@ async fn a_removed_node_is_not_sent_an_empty_set_and_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_session_replaces_the_old_one_and_gets_everything_again() {
+async fn new_session_replaces_old_and_gets_complete_set() {
     let leader = dispatching();
     let mut old = leader.open("a");
     old.read().await;
@@ -141,7 +141,7 @@ async fn a_new_session_replaces_the_old_one_and_gets_everything_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_of_a_removed_service_stays_with_its_node_and_keeps_its_grace_period() {
+async fn task_of_removed_service_keeps_node_and_grace_period() {
     let (leader, mut a, mut b) = stopping_task().await;
     tokio::spawn(crate::leader::planner::plan_and_propose(leader.log.clone()));
     b.acknowledge().await;
@@ -153,7 +153,7 @@ async fn a_task_of_a_removed_service_stays_with_its_node_and_keeps_its_grace_per
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_is_released_when_the_last_node_acknowledges_and_stays_released() {
+async fn release_waits_for_last_ack_and_is_final() {
     let (leader, mut a, mut b) = stopping_task().await;
     assert!(!is_released(&mut a).await);
     b.acknowledge().await;
@@ -163,7 +163,7 @@ async fn a_task_is_released_when_the_last_node_acknowledges_and_stays_released()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_closes_no_longer_holds_up_a_release() {
+async fn closed_session_does_not_block_release() {
     let (leader, mut a, b) = stopping_task().await;
     assert!(!is_released(&mut a).await);
     leader.dispatcher.close("b", b.opened.id);
@@ -171,7 +171,7 @@ async fn a_session_that_closes_no_longer_holds_up_a_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_is_dropped_no_longer_holds_up_a_release() {
+async fn dropped_session_does_not_block_release() {
     let (leader, mut a, _b) = stopping_task().await;
     assert!(!is_released(&mut a).await);
     leader.dispatcher.drop_session("b");
@@ -179,24 +179,24 @@ async fn a_session_that_is_dropped_no_longer_holds_up_a_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
+async fn forward_distinguishes_absent_node_from_lost_term() {
     let leader = dispatching();
     let _a = leader.open("a");
-    let order = async |node_id: &str| {
+    let forward = async |node_id: &str| {
         let ordered = leader
             .dispatcher
             .forward_request(node_id, ManagerMessage::Log(LogRequest::default()))
             .await;
         (ordered.is_leader, ordered.delivered)
     };
-    assert_eq!(order("a").await, (true, true));
-    assert_eq!(order("b").await, (true, false));
+    assert_eq!(forward("a").await, (true, true));
+    assert_eq!(forward("b").await, (true, false));
     leader.dispatcher.end();
-    assert_eq!(order("a").await, (false, false));
+    assert_eq!(forward("a").await, (false, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_greeting_that_finds_the_queue_full_opens_its_session_and_is_heard_later() {
+async fn hello_on_full_queue_opens_session_and_is_delivered_later() {
     let leader = dispatching();
     while leader.open("b").opened.pending_status.is_none() {}
     let mut a = leader.open("a");
@@ -206,7 +206,7 @@ async fn a_greeting_that_finds_the_queue_full_opens_its_session_and_is_heard_lat
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_keep_the_others_waiting() {
+async fn in_flight_complete_sets_are_limited_and_time_out() {
     let ids: Vec<&'static str> = (0..3 * MAX_COMPLETE_SETS_IN_FLIGHT)
         .map(|number| &*format!("n{number:03}").leak())
         .collect();
@@ -214,7 +214,7 @@ async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_kee
     let mut sessions = Vec::new();
     for id in ids {
         sessions.push(leader.open(id));
-        leader.news.lock().await.try_recv().unwrap();
+        leader.events.lock().await.try_recv().unwrap();
     }
     let served = |sessions: &[Session]| {
         sessions
@@ -233,7 +233,7 @@ async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_kee
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_sends_only_the_peers_that_have_changed_since_the_old_leader() {
+async fn new_leader_sends_only_changed_peers() {
     let complete_set = async |leader: &Leader, peers_digest: Vec<u8>| {
         let mut session = leader.open_with(
             "a",

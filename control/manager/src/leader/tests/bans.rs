@@ -4,7 +4,7 @@ use super::*;
 use crate::leader::ban_expiry;
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_is_removed_when_it_expires_even_if_a_proposal_fails() {
+async fn ban_expiry_retries_failed_proposal() {
     let log = Leader::with_nodes(&["a"]).log;
     tokio::spawn(ban_expiry::expire(log.clone()));
     advance_seconds(10).await;

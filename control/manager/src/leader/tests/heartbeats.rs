@@ -38,7 +38,7 @@ async fn only_the_silent_node_goes_down_and_loses_its_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_greetings_and_acknowledgements_are_no_heartbeats() {
+async fn other_messages_do_not_count_as_heartbeats() {
     let leader = watching(&["a"]);
     let a = leader.open("a");
     advance_seconds(10).await;
@@ -63,7 +63,7 @@ async fn a_closed_session_alone_does_not_make_a_node_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
+async fn failed_down_proposal_is_retried() {
     let leader = watching(&["a"]);
     leader.log.fail(3);
     advance_seconds(17).await;
@@ -72,9 +72,9 @@ async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_commit_gives_other_silent_nodes_no_more_time() {
+async fn slow_commit_does_not_extend_other_deadlines() {
     let leader = watching(&["a", "b"]);
-    leader.log.answers.lock().push_back(ScriptedResponse::Late(4));
+    leader.log.responses.lock().push_back(ScriptedResponse::Late(4));
     advance_seconds(3).await;
     leader.open("b").heartbeat(0);
     advance_seconds(17).await;
@@ -82,15 +82,15 @@ async fn a_slow_commit_gives_other_silent_nodes_no_more_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_returns_has_the_state_that_it_reports() {
+async fn returning_node_gets_its_reported_state() {
     let leader = watching(&["a"]);
     advance_seconds(16).await;
     assert!(is_down(&leader, "a"));
-    let unable = NodeStatus {
+    let unhealthy = NodeStatus {
         is_unschedulable: true,
         ..hello("the disk is full")
     };
-    leader.open("a").send(AgentMessage::Status(unable));
+    leader.open("a").send(AgentMessage::Status(unhealthy));
     advance_seconds(1).await;
     let node = leader.log.node("a");
     assert_eq!(
@@ -100,12 +100,12 @@ async fn a_node_that_returns_has_the_state_that_it_reports() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_node_goes_down_between_terms_and_a_new_term_counts_anew() {
+async fn heartbeat_deadlines_reset_in_new_term() {
     let leader = watching(&["a"]);
     advance_seconds(10).await;
     leader.dispatcher.end();
     advance_seconds(60).await;
-    leader.dispatcher.begin(&mut *leader.news.lock().await);
+    leader.dispatcher.begin(&mut *leader.events.lock().await);
     advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
     advance_seconds(2).await;
@@ -113,7 +113,7 @@ async fn no_node_goes_down_between_terms_and_a_new_term_counts_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stood_still_gives_the_nodes_new_time() {
+async fn suspended_leader_resets_heartbeat_deadlines() {
     let leader = watching(&["a", "b"]);
     advance_seconds(4).await;
     // The clock jumps, and no task runs meanwhile.
@@ -132,8 +132,8 @@ async fn a_shorter_heartbeat_period_is_announced_and_counts_from_the_change() {
     a.read().await;
     advance_seconds(10).await;
     set_period(&leader, 1);
-    let words = a.read().await;
-    assert!(matches!(&words[0], ManagerMessage::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
+    let messages = a.read().await;
+    assert!(matches!(&messages[0], ManagerMessage::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
     advance_seconds(2).await;
     assert!(!is_down(&leader, "a"));
     advance_seconds(2).await;
@@ -147,7 +147,7 @@ async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
     // The session opens before the dispatcher's first round.
     let mut a = leader.open("a");
     leader.dispatch();
-    let periods = a.read().await.into_iter().filter_map(|word| match word {
+    let periods = a.read().await.into_iter().filter_map(|message| match message {
         ManagerMessage::Welcome(welcome) => Some(welcome.heartbeat_period_ms),
         _ => None,
     });
@@ -155,7 +155,7 @@ async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_machine_may_be_the_node_after_two_silent_periods() {
+async fn node_may_change_source_after_two_missed_heartbeats() {
     let leader = Leader::with_nodes(&["a"]);
     let first = "10.0.0.1".parse().ok();
     let second = "10.0.0.2".parse().ok();
@@ -167,7 +167,7 @@ async fn another_machine_may_be_the_node_after_two_silent_periods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_clock_is_recorded_once_despite_a_failure_and_cleared_when_it_is_set() {
+async fn clock_skew_is_recorded_once_and_cleared() {
     let leader = Leader::with_nodes(&["a", "b", "c"]);
     tokio::spawn(clock_skew::watch(leader.log.clone(), leader.dispatcher.clone()));
     let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
@@ -202,7 +202,7 @@ fn connectivity_report(cut: &[u32]) -> AgentMessage {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_recorded_as_cut_off_until_it_reaches_the_others_again() {
+async fn node_is_marked_isolated_until_peers_are_reachable() {
     let (leader, c) = with_a_node_cut_off();
     leader.log.fail(1);
     advance_seconds(10).await;
@@ -214,11 +214,11 @@ async fn a_node_is_recorded_as_cut_off_until_it_reaches_the_others_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
+async fn down_proposals_run_concurrently() {
     let leader = watching(&["a", "b", "c"]);
     leader
         .log
-        .answers
+        .responses
         .lock()
         .extend((0..3).map(|_| ScriptedResponse::Late(3)));
     advance_seconds(16).await;
@@ -226,7 +226,7 @@ async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn heartbeats_that_wait_behind_a_report_are_not_missed() {
+async fn heartbeats_queued_behind_report_are_not_missed() {
     let leader = watching(&["a", "b"]);
     let a = leader.open("a");
     while leader.open("b").opened.pending_status.is_none() {}
@@ -236,7 +236,7 @@ async fn heartbeats_that_wait_behind_a_report_are_not_missed() {
     tokio::join!(waiting, async {
         advance_seconds(60).await;
         assert!(!is_down(&leader, "a") && is_down(&leader, "b"));
-        leader.news.lock().await.try_recv().unwrap();
+        leader.events.lock().await.try_recv().unwrap();
     });
     advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
@@ -259,7 +259,7 @@ async fn the_stalls_of_a_slow_leader_do_not_count_as_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_of_late_nodes_has_time_to_come_back_one_by_one() {
+async fn many_late_nodes_extend_grace_period() {
     let ids: Vec<&str> = (0..200).map(|number| &*format!("n{number}").leak()).collect();
     let leader = Leader::with_nodes(&ids);
     tokio::spawn(liveness::watch(leader.log.clone(), leader.dispatcher.clone()));

@@ -19,7 +19,7 @@ fn placed(log: &Script) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_planner_rests_until_a_change_and_after_its_work() {
+async fn planner_is_idle_without_changes() {
     let log = planning();
     advance_seconds(60).await;
     assert_eq!(log.proposals(), 0);
@@ -32,7 +32,7 @@ async fn the_planner_rests_until_a_change_and_after_its_work() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_proposal_is_repeated_after_a_pause_though_nothing_changes() {
+async fn failed_proposal_is_retried_after_delay() {
     let log = planning();
     log.fail(3);
     log.create_service();
@@ -43,9 +43,9 @@ async fn a_failed_proposal_is_repeated_after_a_pause_though_nothing_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_planned_twice_while_a_proposal_is_slow() {
+async fn slow_proposal_is_not_planned_twice() {
     let log = planning();
-    log.answers.lock().push_back(ScriptedResponse::Late(10));
+    log.responses.lock().push_back(ScriptedResponse::Late(10));
     log.create_service();
     advance_seconds(1).await;
     log.edit(|_| {});
@@ -56,9 +56,9 @@ async fn nothing_is_planned_twice_while_a_proposal_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn steps_that_change_nothing_do_not_fill_the_log() {
+async fn no_op_steps_do_not_fill_log() {
     let log = planning();
-    log.answers
+    log.responses
         .lock()
         .extend((0..1000).map(|_| ScriptedResponse::Ignored));
     log.create_service();
@@ -68,13 +68,13 @@ async fn steps_that_change_nothing_do_not_fill_the_log() {
         "{} proposals",
         log.proposals()
     );
-    log.answers.lock().clear();
+    log.responses.lock().clear();
     advance_seconds(5).await;
     assert_eq!(placed(&log), ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_without_a_node_is_placed_when_a_node_returns() {
+async fn pending_task_is_scheduled_when_node_returns() {
     let log = planning();
     log.edit_node("a", |node| node.state = NodeState::Down as i32);
     log.create_service();
@@ -86,9 +86,9 @@ async fn a_task_without_a_node_is_placed_when_a_node_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
+async fn planner_is_not_throttled_by_external_changes() {
     let log = planning();
-    log.answers
+    log.responses
         .lock()
         .extend((0..200).map(|_| ScriptedResponse::Late(1)));
     log.create_service();
@@ -107,11 +107,11 @@ async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_large_swarm_pauses_between_two_plans() {
+async fn only_large_swarm_throttles_planning() {
     for (nodes, proposals) in [(100, 64..70), (1000, 19..24)] {
         let ids: Vec<String> = (0..nodes).map(|number| format!("n{number}")).collect();
         let log = Leader::with_nodes(&Vec::from_iter(ids.iter().map(String::as_str))).log;
-        log.answers
+        log.responses
             .lock()
             .extend((0..1000).map(|_| ScriptedResponse::Ignored));
         log.create_service();

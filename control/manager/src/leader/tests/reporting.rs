@@ -10,7 +10,7 @@ async fn reporting() -> (Leader, Session, Session) {
     tokio::spawn(reports::propose(
         leader.log.clone(),
         leader.dispatcher.clone(),
-        leader.news.clone(),
+        leader.events.clone(),
     ));
     let a = leader.open("a");
     let b = leader.open("b");
@@ -45,7 +45,7 @@ fn proposed(leader: &Leader) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greeting() {
+async fn reports_are_batched_per_node_after_hello() {
     let (leader, a, b) = reporting().await;
     a.send(report("1"));
     b.send(report("2"));
@@ -56,9 +56,9 @@ async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greet
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_proposal_delays_no_other_node_of_its_batch_and_later_reports_are_gathered() {
+async fn slow_proposal_does_not_block_batch_and_later_reports_coalesce() {
     let (leader, a, b) = reporting().await;
-    leader.log.answers.lock().push_back(ScriptedResponse::Late(5));
+    leader.log.responses.lock().push_back(ScriptedResponse::Late(5));
     a.send(report("1"));
     b.send(report("2"));
     for task_id in ["3", "4"] {
@@ -79,7 +79,7 @@ async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
     ];
     leader
         .log
-        .answers
+        .responses
         .lock()
         .extend(errors.map(ScriptedResponse::Fails));
     a.send(report("1"));
@@ -89,7 +89,7 @@ async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_greets_again() {
+async fn failed_hello_proposal_ends_session() {
     let (leader, a, b) = reporting().await;
     leader.log.fail(1);
     a.send(AgentMessage::Status(hello("lost")));

@@ -22,7 +22,7 @@ fn has_old_key(leader: &Leader) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_step_to_a_new_probe_key_waits_for_the_nodes() {
+async fn probe_key_rotation_waits_for_nodes_at_each_step() {
     let leader = with_an_exposed_key(&["a"]);
     let mut a = leader.open("a");
     advance_seconds(120).await;
@@ -37,7 +37,7 @@ async fn each_step_to_a_new_probe_key_waits_for_the_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_session_holds_up_the_probe_key_until_it_is_down() {
+async fn disconnected_node_blocks_probe_key_rotation_until_down() {
     let leader = with_an_exposed_key(&["a"]);
     advance_seconds(10).await;
     assert!(has_old_key(&leader));
@@ -49,7 +49,7 @@ async fn a_node_without_a_session_holds_up_the_probe_key_until_it_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_step_to_a_new_probe_key_is_repeated() {
+async fn failed_probe_key_step_is_retried() {
     let leader = with_an_exposed_key(&[]);
     leader.log.fail(2);
     advance_seconds(5).await;
@@ -75,7 +75,7 @@ fn renew(log: &Script, node_id: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_root_waits_for_the_last_node_even_if_that_node_is_down() {
+async fn root_rotation_waits_for_down_nodes() {
     let log = rotating();
     log.edit_node("b", |node| node.state = NodeState::Down as i32);
     advance_seconds(60).await;
@@ -89,7 +89,7 @@ async fn a_new_root_waits_for_the_last_node_even_if_that_node_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_rotation_is_proposed_again_though_nothing_changes() {
+async fn root_rotation_completion_is_retried() {
     let log = rotating();
     log.fail(2);
     renew(&log, "b");
@@ -98,7 +98,7 @@ async fn the_end_of_a_rotation_is_proposed_again_though_nothing_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_level_rises_after_a_week_even_if_the_first_proposal_fails() {
+async fn feature_level_rises_after_a_week_despite_failed_proposal() {
     let log = Leader::with_nodes(&["a"]).log;
     log.edit_cluster(|cluster| {
         (cluster.level, cluster.next_level_since) = (feature_level::LATEST - 1, EPOCH)
@@ -112,7 +112,7 @@ async fn the_level_rises_after_a_week_even_if_the_first_proposal_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_content_goes_after_30_days_even_if_the_first_proposal_fails() {
+async fn old_content_expires_after_30_days_despite_failed_proposal() {
     let log = Leader::with_nodes(&["a"]).log;
     let secret = Payload {
         id: "key".into(),

@@ -11,14 +11,14 @@ use super::disk::LogError;
 const CACHE_BYTES: usize = 16 << 20;
 
 pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
-    Ok(default_if_not_found(disk::size(path)).on_file("look at", path)? == 0)
+    Ok(default_if_not_found(disk::size(path)).on_file("inspect", path)? == 0)
 }
 
 /// Opens an existing log, and checks every page.
 pub(super) fn open(path: &Path) -> Result<Database, LogError> {
     // The previous process may have died between a rename in this directory and the directory's fsync. Sync
     // now, because this process will rely on that rename.
-    disk::sync_parent_dir(path).on_file("sync the folder of", path)?;
+    disk::sync_parent_dir(path).on_file("sync the directory of", path)?;
     open_database(path)
 }
 

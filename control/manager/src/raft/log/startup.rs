@@ -13,7 +13,7 @@ use crate::raft::record::*;
 use crate::raft::types::*;
 
 impl LogStore {
-    /// Purges the whole log if it ends before the snapshot. That happens after a crash during the
+    /// Purges the entire log if it ends before the snapshot. That happens after a crash during the
     /// installation of a snapshot from the leader. Blocking.
     ///
     /// openraft has the same check, but compares terms before indexes. So it would keep the shorter log of a
@@ -33,8 +33,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Appends a membership with only this member, in a new term. The whole log then counts as committed,
-    /// without asking other members (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
+    /// Appends a membership with only this member, in a new term. The entire log then counts as committed,
+    /// without a quorum (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
     pub fn force_single_member(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
         let vote = self.vote()?;
         let last = self.state()?.last_log_id;

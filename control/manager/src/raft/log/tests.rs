@@ -171,7 +171,7 @@ fn a_torn_tail_is_refused_or_harmless() {
 }
 
 #[tokio::test]
-async fn an_append_reads_what_fits_and_one_entry_at_least() {
+async fn append_reads_up_to_limit_but_at_least_one_entry() {
     let directory = tempfile::tempdir().unwrap();
     let mut log = open(directory.path(), false).unwrap();
     let sized = |index: u64, bytes: u64| LogEntry {

@@ -122,7 +122,7 @@ async fn crash_everywhere(
 /// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous
 /// run.
 async fn crashes(seed: u64) -> Outcome {
-    let mut chance = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     let mut leaders = Leaders::default();
     let mut life = first_run();
     let mut points = 0;
@@ -131,29 +131,25 @@ async fn crashes(seed: u64) -> Outcome {
         _ => &[],
     };
     for number in 1..=if seed == 0 { 1 } else { 3 } {
-        let ops = operations(seed, 12, &mut chance);
-        if seed != 0 && chance.one_in(3) {
+        let ops = operations(seed, 12, &mut rng);
+        if seed != 0 && rng.one_in(3) {
             life.disk.fail(Fault {
-                failure: *chance.pick(&[Failure::Full, Failure::Broken]),
-                after: chance.below(100),
+                failure: *rng.pick(&[Failure::Full, Failure::Broken]),
+                after: rng.below(100),
                 path: "",
             });
         }
-        let place = |text| format!("life {number} with {ops:?}: {text}");
-        run_operations(&mut life, &mut leaders, &ops, &mut chance)
+        let with_context = |text| format!("life {number} with {ops:?}: {text}");
+        run_operations(&mut life, &mut leaders, &ops, &mut rng)
             .await
-            .map_err(place)?;
-        points += crash_everywhere(&life, kinds, &mut leaders, &mut chance)
+            .map_err(with_context)?;
+        points += crash_everywhere(&life, kinds, &mut leaders, &mut rng)
             .await
-            .map_err(place)?;
+            .map_err(with_context)?;
         let steps = life.disk.steps();
         life = match life.disk.failed().is_empty() {
-            true => life.crash(
-                steps - chance.below(steps / 2),
-                Crash::random(&mut chance),
-                &mut chance,
-            ),
-            false => life.crash(steps, Crash::Killed, &mut chance),
+            true => life.crash(steps - rng.below(steps / 2), Crash::random(&mut rng), &mut rng),
+            false => life.crash(steps, Crash::Killed, &mut rng),
         };
     }
     Ok(points)
@@ -168,33 +164,26 @@ async fn errors(seed: u64) -> Outcome {
         for failure in [Failure::Full, Failure::Broken] {
             let mut life = first_run();
             let mut leaders = Leaders::default();
-            let mut chance = SeededRng::new(!seed);
+            let mut rng = SeededRng::new(!seed);
             life.disk.fail(Fault {
                 failure,
                 after,
                 path: "",
             });
-            let place = |text| format!("{failure:?} after step {after} of {ops:?}: {text}");
-            run_operations(&mut life, &mut leaders, &ops, &mut chance)
+            let with_context = |text| format!("{failure:?} after step {after} of {ops:?}: {text}");
+            run_operations(&mut life, &mut leaders, &ops, &mut rng)
                 .await
-                .map_err(place)?;
+                .map_err(with_context)?;
             let steps = life.disk.steps();
             if steps <= after {
                 return Ok(points);
             }
-            let mut next = life.crash(steps, Crash::Killed, &mut chance);
-            run_operations(&mut next, &mut leaders, &[Vote], &mut chance)
+            let mut next = life.crash(steps, Crash::Killed, &mut rng);
+            run_operations(&mut next, &mut leaders, &[Vote], &mut rng)
                 .await
-                .map_err(place)?;
-            let cut = recover(
-                &next,
-                next.disk.steps(),
-                Crash::Dropped,
-                &mut leaders,
-                &mut chance,
-            )
-            .await;
-            cut.map_err(place)?;
+                .map_err(with_context)?;
+            let cut = recover(&next, next.disk.steps(), Crash::Dropped, &mut leaders, &mut rng).await;
+            cut.map_err(with_context)?;
             points += 1;
         }
     }
@@ -224,22 +213,22 @@ fn search_disks_errors() {
 async fn damage() -> Outcome {
     let mut life = first_run();
     let mut leaders = Leaders::default();
-    let mut chance = SeededRng::new(1);
+    let mut rng = SeededRng::new(1);
     let sim = life.disk.clone();
     let mut driver = Driver::start(&mut life, &mut leaders).await.ok().unwrap();
-    assert!(driver.run(&[Vote, Append, Append], &mut chance).await.is_ok());
+    assert!(driver.run(&[Vote, Append, Append], &mut rng).await.is_ok());
     let steps = sim.steps();
     drop(driver);
     let path = |sim: &SimDisk| sim.root().join("raft").join(super::LOG_FILE);
-    let whole = disk::read(&path(&life.crash(steps, Crash::Dropped, &mut chance).disk)).unwrap();
+    let intact = disk::read(&path(&life.crash(steps, Crash::Dropped, &mut rng).disk)).unwrap();
     let mut refusals = 0;
     // The first page holds redb's header.
-    for (number, page) in whole.chunks(4096).enumerate().skip(1) {
+    for (number, page) in intact.chunks(4096).enumerate().skip(1) {
         if page[0] == 0 {
             continue;
         }
-        let mut next = life.crash(steps, Crash::Dropped, &mut chance);
-        let mut bytes = whole.clone();
+        let mut next = life.crash(steps, Crash::Dropped, &mut rng);
+        let mut bytes = intact.clone();
         bytes[number * 4096 + 20] ^= 1;
         disk::replace(&path(&next.disk), &bytes).unwrap();
         match Driver::start(&mut next, &mut leaders).await {
@@ -252,6 +241,6 @@ async fn damage() -> Outcome {
 }
 
 #[test]
-fn damage_to_the_last_commit_is_noticed() {
+fn detects_corrupt_last_commit() {
     assert!(points(block_on(damage())) > 0);
 }

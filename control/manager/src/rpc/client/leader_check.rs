@@ -1,6 +1,6 @@
 //! Decides whether a node keeps waiting for a silent manager. A leader that is short of CPU time responds
 //! late, and each node that gave up would cost it a TLS handshake and a complete set of assignments. So the
-//! node asks the other managers, which still receive the leader's heartbeats, and stays as long as they name
+//! node queries the other managers, which still receive the leader's heartbeats, and stays while they name
 //! that leader.
 //!
 //! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead
@@ -20,20 +20,20 @@ use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, call_with_time
 use crate::rpc::connection_gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
-/// How long the leader may be silent before the node asks the other managers about it. A healthy manager
+/// How long the leader may be silent before the node queries the other managers about it. A healthy manager
 /// responds to a ping every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Delay before the node asks the other managers again.
+/// Delay before the node queries the other managers again.
 const RECHECK_DELAY: Duration = Duration::from_secs(4);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// If a manager has not responded after this time, the node also asks the next manager.
+/// If a manager has not responded after this time, the node also queries the next manager.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// After this long without a query, the node closes its connection to the other manager.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lets a node ask the managers who the leader is.
 pub trait LeaderLookup {
-    /// Returns the managers' addresses, in the order in which to ask them.
+    /// Returns the managers' addresses, in the order in which to query them.
     fn addresses(&self) -> Vec<String>;
     /// Returns the leader's address according to the manager at `address`. The string is empty if that
     /// manager knows no leader. Returns `None` if the manager did not respond.
@@ -47,7 +47,7 @@ pub struct RpcLeaderLookup {
     pub dialer: Dialer,
     pub credentials: Credentials,
     /// The address and the connection of the manager that last responded. While a leader is slow, all nodes
-    /// ask every few seconds, and a TLS handshake for each query would overload the other managers too.
+    /// query every few seconds, and a TLS handshake for each query would overload the other managers too.
     pub cached: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
@@ -103,7 +103,7 @@ pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_re
         if Instant::now() < silent_at {
             sleep_until(silent_at).await;
         } else if is_replaced(managers, address).await && last_read.at().elapsed() >= SILENCE_TIMEOUT {
-            return "the manager does not answer, and the other managers say that it does not lead"
+            return "the manager does not respond, and the other managers report that it is not the leader"
                 .to_string();
         } else {
             last_query = Instant::now();
@@ -128,7 +128,7 @@ async fn is_replaced(managers: &impl LeaderLookup, address: &str) -> bool {
             () = sleep(HEDGE_DELAY), if others.len() > 0 => continue,
         };
         match response {
-            // A manager that knows no leader may be partitioned itself, so keep asking the others.
+            // A manager that knows no leader may be partitioned itself, so keep querying the others.
             Some(Some(leader)) if leader.is_empty() => is_unknown = true,
             Some(Some(leader)) => return leader != address,
             Some(None) => {}
@@ -148,8 +148,8 @@ mod tests {
     /// The node waits for the manager `a`. The managers `b` and `c` give these responses after 100 ms. The
     /// response [`FROZEN`] never arrives.
     struct Scripted {
-        answers: Mutex<[Option<&'static str>; 2]>,
-        questions: Mutex<u32>,
+        responses: Mutex<[Option<&'static str>; 2]>,
+        query_count: Mutex<u32>,
     }
 
     impl LeaderLookup for Scripted {
@@ -159,9 +159,9 @@ mod tests {
 
         async fn leader(&self, address: &str) -> Option<String> {
             assert_ne!(address, "a", "the silent manager gets no more work");
-            *self.questions.lock() += 1;
+            *self.query_count.lock() += 1;
             sleep(Duration::from_millis(100)).await;
-            let response = self.answers.lock()[usize::from(address == "c")];
+            let response = self.responses.lock()[usize::from(address == "c")];
             if response == FROZEN {
                 sleep(QUERY_TIMEOUT).await;
                 return None;
@@ -170,10 +170,10 @@ mod tests {
         }
     }
 
-    fn responding(answers: [Option<&'static str>; 2]) -> Scripted {
+    fn responding(responses: [Option<&'static str>; 2]) -> Scripted {
         Scripted {
-            answers: Mutex::new(answers),
-            questions: Mutex::default(),
+            responses: Mutex::new(responses),
+            query_count: Mutex::default(),
         }
     }
 
@@ -184,23 +184,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_stays_with_a_slow_leader() {
-        for answers in [[Some("a"), Some("a")], [Some(""), Some("a")], [None, None]] {
-            let managers = responding(answers);
+        for responses in [[Some("a"), Some("a")], [Some(""), Some("a")], [None, None]] {
+            let managers = responding(responses);
             assert!(!leaves_within(60, &managers, &LastRead::now()).await);
-            assert!(*managers.questions.lock() <= 30, "{answers:?}");
+            assert!(*managers.query_count.lock() <= 30, "{responses:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_leaves_a_frozen_leader_within_three_seconds() {
-        for answers in [[Some("b"), Some("b")], [None, Some("c")], [Some(""), None]] {
-            let leaves = leaves_within(3, &responding(answers), &LastRead::now()).await;
-            assert!(leaves, "{answers:?}");
+        for responses in [[Some("b"), Some("b")], [None, Some("c")], [Some(""), None]] {
+            let leaves = leaves_within(3, &responding(responses), &LastRead::now()).await;
+            assert!(leaves, "{responses:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_second_frozen_manager_costs_only_a_second() {
+    async fn second_frozen_manager_adds_one_second() {
         assert!(leaves_within(4, &responding([FROZEN, Some("c")]), &LastRead::now()).await);
     }
 
@@ -210,13 +210,13 @@ mod tests {
         let last_read = LastRead::now();
         let election = async {
             sleep(Duration::from_secs(10)).await;
-            *managers.answers.lock() = [Some("b"); 2];
+            *managers.responses.lock() = [Some("b"); 2];
         };
         assert!(tokio::join!(leaves_within(15, &managers, &last_read), election).0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_asked_while_the_leader_answers() {
+    async fn no_queries_while_leader_responds() {
         let managers = responding([Some("b"); 2]);
         let last_read = LastRead::now();
         let pongs = async {
@@ -226,6 +226,6 @@ mod tests {
             }
         };
         assert!(!tokio::join!(leaves_within(60, &managers, &last_read), pongs).0);
-        assert_eq!(*managers.questions.lock(), 0);
+        assert_eq!(*managers.query_count.lock(), 0);
     }
 }

@@ -39,14 +39,14 @@ const MAX_CONCURRENT_DIALS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("no manager answered: {last}")]
+    #[error("no manager responded: {last}")]
     Unreachable { last: String },
     /// The leader's state machine refused the request.
     #[error("{}", .0.message)]
     Refused(Rejection),
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    #[error("the manager's answer is not a certificate of this node")]
+    #[error("the manager's response is not a certificate of this node")]
     Certificate,
 }
 
@@ -113,10 +113,12 @@ impl NodeClient {
                         last_error = format!("{address}: {}", describe_status(&status));
                         return Err(ClientError::Unreachable { last: last_error });
                     }
-                    _ if last_error == NO_MANAGER => last_error = format!("{address} did not answer in time"),
+                    _ if last_error == NO_MANAGER => {
+                        last_error = format!("{address} did not respond in time")
+                    }
                     // The deadline cut this attempt short, so keep the previous error, which is more
                     // informative.
-                    _ => last_error = format!("{last_error}; then {address} did not answer in time"),
+                    _ => last_error = format!("{last_error}; then {address} did not respond in time"),
                 }
             }
             if Instant::now() + RETRY_DELAY >= expires_at {
@@ -237,7 +239,7 @@ impl NodeClient {
         let publishing = self.with_dial_permit(client.publish(ReceiverStream::new(chunks)));
         let mut response = tokio::time::timeout(CALL_TIMEOUT, publishing)
             .await
-            .map_err(|_| unreachable(format!("{} did not answer in time", request.address)))?
+            .map_err(|_| unreachable(format!("{} did not respond in time", request.address)))?
             .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
             .into_inner();
         // The manager sends no messages. It closes its stream when it needs no more data.
@@ -326,7 +328,7 @@ impl NodeClient {
         let opening = self.with_dial_permit(call(ReceiverStream::new(chunks)));
         let responses = tokio::time::timeout(CALL_TIMEOUT, opening)
             .await
-            .map_err(|_| failed("no answer in time".to_string()))?
+            .map_err(|_| failed("no response in time".to_string()))?
             .map_err(|status| failed(describe_status(&status)))?;
         Ok(join_streams(Side::Client, responses.into_inner(), sender))
     }
@@ -345,7 +347,7 @@ impl NodeClient {
         })
     }
 
-    /// Tells the managers that this node is leaving. The node is marked as down, and a manager is removed
+    /// Notifies the managers that this node is leaving. The node is marked as down, and a manager is removed
     /// from Raft. Fails if the others would lose their quorum, or if this node runs on a clone of another
     /// node's disk (`AlreadyExists`).
     pub async fn leave(&self) -> Result<(), ClientError> {

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PingError {
-    #[error("no manager of this node's swarm answers at {address}: {reason}")]
+    #[error("no manager of this node's swarm responds at {address}: {reason}")]
     Unreachable { address: String, reason: String },
     #[error("the manager at {address} refuses this node: {reason}")]
     Refused { address: String, reason: String },
@@ -30,7 +30,7 @@ pub async fn ping_manager(credentials: &Credentials, address: &str) -> Result<()
         client.verify(()).await
     };
     let response = timeout(TIMEOUT, call).await;
-    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time")));
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not respond in time")));
     let Err(status) = response else { return Ok(()) };
     let address = address.to_string();
     let reason = describe_status(&status);

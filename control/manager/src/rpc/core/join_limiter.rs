@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn many_machines_join_at_once_and_one_that_goes_on_is_slowed_down() {
+    fn allows_burst_and_throttles_persistent_source() {
         let mut joins = JoinLimiter::default();
         let start = Duration::from_secs(1000);
         for _ in 0..100 {
@@ -96,15 +96,15 @@ mod tests {
     }
 
     #[test]
-    fn an_attack_of_25_seconds_makes_no_300_nodes() {
+    fn attack_of_25_seconds_creates_under_300_nodes() {
         let mut joins = JoinLimiter::default();
         let tries = (0..10_000).map(|n| Duration::from_millis(n * 25 / 10));
-        let made = tries.filter(|now| joins.try_acquire(source(1), "worker", *now).is_ok());
-        assert_eq!(made.count(), 102);
+        let admitted = tries.filter(|now| joins.try_acquire(source(1), "worker", *now).is_ok());
+        assert_eq!(admitted.count(), 102);
     }
 
     #[test]
-    fn what_is_over_is_forgotten() {
+    fn expired_entries_are_removed() {
         let mut joins = JoinLimiter::default();
         assert!(joins.try_acquire(source(1), "worker", Duration::ZERO).is_ok());
         assert!(

@@ -106,33 +106,33 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_a_place_of_a_node() {
-        let mut strangers = UnauthenticatedConns::default();
-        assert_eq!(strangers.insert(source(7), true, "node").1, None);
-        let closed = (0..1000).filter_map(|n| strangers.insert(source(n << 8), false, "other").1);
+    fn unknown_sources_cannot_evict_nodes() {
+        let mut conns = UnauthenticatedConns::default();
+        assert_eq!(conns.insert(source(7), true, "node").1, None);
+        let closed = (0..1000).filter_map(|n| conns.insert(source(n << 8), false, "other").1);
         assert_eq!(closed.collect::<Vec<_>>(), vec!["other"; 1000 - LIMITS.max_total]);
     }
 
     #[test]
     fn all_nodes_of_a_large_swarm_can_connect_at_once() {
-        let mut strangers = UnauthenticatedConns::default();
-        strangers.reserve_for_nodes(1000);
-        assert!((0..1000).all(|n| strangers.insert(source(7), true, n).1.is_none()));
-        assert_eq!(strangers.insert(source(7), true, 1000).1, Some(0));
+        let mut conns = UnauthenticatedConns::default();
+        conns.reserve_for_nodes(1000);
+        assert!((0..1000).all(|n| conns.insert(source(7), true, n).1.is_none()));
+        assert_eq!(conns.insert(source(7), true, 1000).1, Some(0));
     }
 
     #[test]
-    fn who_shows_a_token_stays() {
-        let mut strangers = UnauthenticatedConns::default();
-        let (first, _) = strangers.insert(source(1), false, 0);
-        strangers.pin(first);
+    fn pinned_connection_is_not_evicted() {
+        let mut conns = UnauthenticatedConns::default();
+        let (first, _) = conns.insert(source(1), false, 0);
+        conns.pin(first);
         for n in 1..LIMITS.max_per_client {
-            let (number, _) = strangers.insert(source(1), false, n);
-            strangers.pin(number);
+            let (number, _) = conns.insert(source(1), false, n);
+            conns.pin(number);
         }
-        let (_, closed) = strangers.insert(source(1), false, 1000);
+        let (_, closed) = conns.insert(source(1), false, 1000);
         assert_eq!(closed, Some(1000), "all others are about to join");
-        strangers.remove(first);
-        assert_eq!(strangers.insert(source(1), false, 1001).1, None);
+        conns.remove(first);
+        assert_eq!(conns.insert(source(1), false, 1001).1, None);
     }
 }

@@ -4,15 +4,15 @@ use super::*;
 
 /// Starts a stopped manager at a new address, which the others do not know.
 async fn start_elsewhere(directory: TempDir) -> Node {
-    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
+    let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
     let listen = free_address();
-    let facts = MemberInfo {
+    let member_info = MemberInfo {
         listen,
         advertise: listen.to_string(),
-        ..facts
+        ..member_info
     };
-    store_member_info(directory.path(), &facts).unwrap();
-    let config = facts.manager_config(directory.path(), identity, None);
+    store_member_info(directory.path(), &member_info).unwrap();
+    let config = member_info.manager_config(directory.path(), identity, None);
     let running = start_again(config).await.unwrap();
     assert!(running.is_voter() && !running.is_member());
     Node {
@@ -40,7 +40,7 @@ fn is_found(node: &Node, by: &Node) -> bool {
 }
 
 #[skep_sim_kernel::test]
-async fn the_only_manager_goes_on_at_another_address() {
+async fn sole_manager_changes_address() {
     let one = come_back_elsewhere(first_manager().await, &[]).await;
     until("it is found there", || is_found(&one, &one)).await;
     one.write("after").await.unwrap();
@@ -49,7 +49,7 @@ async fn the_only_manager_goes_on_at_another_address() {
 
 /// With two managers, nothing can be committed until they find each other.
 #[skep_sim_kernel::test]
-async fn one_of_two_managers_goes_on_at_another_address() {
+async fn one_of_two_managers_changes_address() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let two = come_back_elsewhere(two, &[&one]).await;
@@ -66,7 +66,7 @@ async fn one_of_two_managers_goes_on_at_another_address() {
 
 /// Two of the managers get only the address of the first one.
 #[skep_sim_kernel::test]
-async fn managers_that_all_moved_find_each_other_by_one_address() {
+async fn moved_managers_rediscover_each_other_from_one_address() {
     let mut directories = Vec::new();
     for node in three_managers().await {
         node.running.stop().await;
@@ -96,7 +96,7 @@ async fn managers_that_all_moved_find_each_other_by_one_address() {
 
 /// The address change was interrupted after the Raft membership had changed, but before the state had.
 #[skep_sim_kernel::test]
-async fn a_move_that_was_half_done_is_asked_for_again() {
+async fn interrupted_address_change_is_retried() {
     let one = first_manager().await;
     let report = ReportNode {
         id: one.running.identity.node_id.clone(),

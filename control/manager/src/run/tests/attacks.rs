@@ -12,7 +12,7 @@ use crate::rpc::wire::{AppendRequest, AppendResponse};
 const EVIL: &str = "evil";
 
 /// Sends an entry of a higher term as if the caller were the leader, and claims that the entry is committed.
-async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendResponse, tonic::Status> {
+async fn append(as_node: &Identity, claimed_id: u64, to: &Node) -> Result<AppendResponse, tonic::Status> {
     let metrics = to.running.group().core().metrics().borrow().clone();
     let term = metrics.current_term + 1000;
     let last = to.running.group().last_log_id().unwrap();
@@ -21,13 +21,13 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
         change: Some(network(EVIL)),
         request_id: None,
     };
-    let log_id = LogId::new(CommittedLeaderId::new(term, speaks_as), last.index + 1);
+    let log_id = LogId::new(CommittedLeaderId::new(term, claimed_id), last.index + 1);
     let entry = LogEntry {
         log_id,
         payload: EntryPayload::Normal(Proposal(command.encode_to_vec())),
     };
     let request = AppendRequest {
-        vote: Some(Vote::new_committed(term, speaks_as).into()),
+        vote: Some(Vote::new_committed(term, claimed_id).into()),
         prev: Some(last.into()),
         entries: vec![(&entry).into()],
         commit: Some(log_id.into()),
@@ -48,8 +48,8 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
 async fn attack(identities: &[Identity], node: &Node) {
     let term = node.term();
     for identity in identities {
-        for speaks_as in [identity.raft_id, node.running.raft_id, 77] {
-            let reply = append(identity, speaks_as, node).await;
+        for claimed_id in [identity.raft_id, node.running.raft_id, 77] {
+            let reply = append(identity, claimed_id, node).await;
             assert!(reply.is_err(), "{reply:?}");
         }
     }
@@ -61,8 +61,8 @@ async fn restart(node: Node) -> Node {
     let directory = node.directory;
     let listen = node.listen;
     node.running.stop().await;
-    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-    let config = facts.manager_config(directory.path(), identity, None);
+    let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
+    let config = member_info.manager_config(directory.path(), identity, None);
     Node {
         running: start_again(config).await.unwrap(),
         directory,
@@ -95,8 +95,8 @@ async fn a_former_manager_cannot_write_the_log() {
     let two = restart(two).await;
     attack(&former, &two).await;
     // A manager also cannot write under another Raft id, or under none.
-    for speaks_as in [three.running.raft_id, 77] {
-        let reply = append(&one.running.identity, speaks_as, &two).await;
+    for claimed_id in [three.running.raft_id, 77] {
+        let reply = append(&one.running.identity, claimed_id, &two).await;
         assert!(reply.is_err(), "{reply:?}");
     }
     one.write("still-works").await.unwrap();
@@ -119,7 +119,7 @@ async fn a_demoted_manager_loses_its_connections() {
     one.demote(&identity.node_id).await;
     while !matches!(next(&mut handle).await, SessionEvent::Disconnected { .. }) {}
     // The same certificate is accepted for worker access.
-    let told = next_assignments(&mut handle).await;
-    assert_eq!(told.kind(), AssignmentsKind::Complete);
+    let assignments = next_assignments(&mut handle).await;
+    assert_eq!(assignments.kind(), AssignmentsKind::Complete);
     stop_all([one, two]).await;
 }

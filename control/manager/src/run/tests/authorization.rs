@@ -143,7 +143,7 @@ impl Node {
 
     pub(super) async fn demote(&self, node_id: &str) {
         // Other writers update the node's record, too.
-        while let Err(error) = self.ask_for(node_id, Role::Worker).await {
+        while let Err(error) = self.set_role(node_id, Role::Worker).await {
             assert_eq!(error.to_string(), "update out of sequence");
         }
         until("it is no manager", || self.record(node_id).raft_id == 0).await;
@@ -211,12 +211,12 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
     let another_root = Authority::generate().unwrap();
     let subject = worker.claims().unwrap().subject;
     let foreign = signed(&another_root, &subject, &worker.root_pem, 0);
-    let stranger = Subject {
+    let unknown_subject = Subject {
         node_id: object_id(rand::random()),
         ..subject.clone()
     };
-    let unknown = signed(&one.authority(), &stranger, &worker.root_pem, 0);
-    let ambitious = forged(&one, &one.join_worker().await).await;
+    let unknown = signed(&one.authority(), &unknown_subject, &worker.root_pem, 0);
+    let escalating = forged(&one, &one.join_worker().await).await;
     let manager = one.join_manager().await;
     let demoted = one.join_and_demote().await;
     let removed = one.join_and_demote().await;
@@ -237,7 +237,7 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
         foreign,
         unknown,
         worker,
-        ambitious,
+        escalating,
         of_manager,
         demoted,
         removed,
@@ -266,7 +266,7 @@ async fn forged(node: &Node, identity: &Identity) -> Identity {
 }
 
 #[skep_sim_kernel::test]
-async fn every_method_serves_only_those_it_is_for() {
+async fn every_method_enforces_its_access_policy() {
     let unlisted = METHODS.iter().find(|(path, _)| {
         let is_row = |(name, _): &&(&str, &str)| path.ends_with(&format!(".{name}"));
         SERVED.iter().find(is_row).is_none()
@@ -298,7 +298,7 @@ async fn every_method_serves_only_those_it_is_for() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_removed_node_loses_its_session_and_gets_no_other() {
+async fn removed_node_loses_session_and_cannot_reconnect() {
     let node = first_manager().await;
     let worker = node.join_worker().await;
     let mut handle = open_session(&worker, vec![node.listen.to_string()]);
@@ -317,7 +317,7 @@ async fn a_removed_node_loses_its_session_and_gets_no_other() {
 
 /// The former manager listens at an address that nodes still have in their list.
 #[skep_sim_kernel::test]
-async fn nobody_takes_a_former_manager_for_one() {
+async fn former_manager_is_not_trusted_as_manager() {
     let one = first_manager().await;
     let former = one.join_manager().await;
     let worker = one.join_worker().await;

@@ -70,7 +70,7 @@ fn managers_of(nodes: &[Node]) -> Managers {
 }
 
 #[skep_sim_kernel::test]
-async fn one_clock_that_is_wrong_cuts_nobody_off() {
+async fn one_skewed_clock_disconnects_no_node() {
     let nodes = three_managers().await;
     for node in &nodes {
         // The managers exchange their times like this every few seconds.
@@ -113,7 +113,7 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_swarm_that_was_off_for_a_year_comes_back() {
+async fn swarm_recovers_after_a_year_offline() {
     let nodes = three_managers().await;
     let managers = managers_of(&nodes);
     let (_directory, _, joined) = nodes[0].join_as(&nodes[0].cluster().worker_token).await;
@@ -128,11 +128,11 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     later.set_ahead(365 * DAY);
     let mut nodes = Vec::new();
     for (directory, listen) in stopped {
-        let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
+        let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
         assert!(identity.claims().unwrap().not_after < later.now_s());
         let config = ManagerConfig {
             clock: later.clone(),
-            ..facts.manager_config(directory.path(), identity, None)
+            ..member_info.manager_config(directory.path(), identity, None)
         };
         let running = start_again(config).await.unwrap();
         nodes.push(Node {
@@ -145,11 +145,10 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     let worker = joined.unwrap().identity;
     let identities = nodes.iter().map(|node| node.running.identity.clone());
     for identity in identities.chain([worker]) {
-        let outlook = NodeView::new(&identity, managers.clone(), &later);
-        let renewed = outlook.at(&nodes[2].listen.to_string()).renew().await.unwrap();
+        let view = NodeView::new(&identity, managers.clone(), &later);
+        let renewed = view.at(&nodes[2].listen.to_string()).renew().await.unwrap();
         assert!(renewed.claims().unwrap().not_after > later.now_s());
-        outlook
-            .at(&nodes[0].listen.to_string())
+        view.at(&nodes[0].listen.to_string())
             .verify_identity(&renewed)
             .await
             .unwrap();
@@ -159,7 +158,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
 
 /// A node that lost the response continues with its old certificate.
 #[skep_sim_kernel::test]
-async fn the_old_certificate_counts_until_the_new_one_is_used() {
+async fn old_certificate_is_valid_until_new_one_is_used() {
     let node = first_manager().await;
     let (_directory, _, joined) = node.join_as(&node.cluster().worker_token).await;
     let old = joined.unwrap().identity;
@@ -183,7 +182,7 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_clock_that_is_wrong_is_told() {
+async fn clock_skew_is_reported() {
     let node = first_manager().await;
     let spec = ClusterSpec {
         dispatcher: DispatcherConfig {
@@ -213,20 +212,23 @@ async fn a_clock_that_is_wrong_is_told() {
             status: hello(),
         }));
     }
-    let told = || {
+    let warnings = || {
         let clocks = ids.iter().map(|id| format_skew(node.record(id).clock_ahead_s));
         clocks.collect::<Vec<_>>()
     };
     let wrong = Some("3 h 0 min ahead of most others: set it".to_string());
-    until("the third is told", || told() == [None, None, wrong.clone()]).await;
+    until("the skew of the third is reported", || {
+        warnings() == [None, None, wrong.clone()]
+    })
+    .await;
     let id = &ids[2];
-    until("the node itself hears it", || {
+    until("the node receives the warning", || {
         let state = node.running.manager.state().borrow().clone();
         let items = skep_orchestrator::assign::assign(&state, id, &Default::default());
         items.swarm.is_some_and(|swarm| swarm.clock_ahead_s > 0)
     })
     .await;
     clocks[2].set_ahead(0);
-    until("it is right again", || told() == [None, None, None]).await;
+    until("it is right again", || warnings() == [None, None, None]).await;
     stop_all([node]).await;
 }

@@ -17,8 +17,8 @@ async fn init_on(disk: &SimDisk) -> RunningManager {
         ..init_again()
     };
     let listen = free_address();
-    let made = init(disk.root(), listen, &listen.to_string(), params).await;
-    made.unwrap().0
+    let result = init(disk.root(), listen, &listen.to_string(), params).await;
+    result.unwrap().0
 }
 
 /// Joins the swarm of `first` as a manager.
@@ -40,7 +40,7 @@ async fn join_on(disk: &SimDisk, first: &RunningManager) -> RunningManager {
 }
 
 async fn start_on(disk: &SimDisk) -> RunningManager {
-    let (facts, identity) = load(disk.root(), None).unwrap().unwrap();
-    let started = start_again(facts.manager_config(disk.root(), identity, None)).await;
+    let (member_info, identity) = load(disk.root(), None).unwrap().unwrap();
+    let started = start_again(member_info.manager_config(disk.root(), identity, None)).await;
     started.unwrap()
 }

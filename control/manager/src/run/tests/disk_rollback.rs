@@ -61,7 +61,7 @@ impl Stopped {
         copy
     }
 
-    /// Rolls the whole disk back to `copy`.
+    /// Rolls the entire disk back to `copy`.
     pub(super) fn roll_back(&self, copy: &TempDir) {
         empty(self.directory.path());
         copy_all(copy.path(), self.directory.path());
@@ -108,15 +108,15 @@ async fn thirty_writes_after_a_copy() -> ([Stopped; 3], TempDir) {
 }
 
 #[skep_sim_kernel::test]
-async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
+async fn restored_database_does_not_elect_stale_manager() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.restore_store(&copy);
     let two = two.start().await;
     let three = three.start().await;
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
-    let noted = *two.running.group().high_water_mark().rollback().borrow();
-    assert!(noted.is_some_and(|setback| setback.acked_index >= setback.stored_index + 30));
+    let recorded = *two.running.group().high_water_mark().rollback().borrow();
+    assert!(recorded.is_some_and(|rollback| rollback.acked_index >= rollback.stored_index + 30));
     let one = one.start().await;
     let nodes = [one, two, three];
     until("all have all", || {
@@ -139,7 +139,7 @@ async fn leads_after(one: &Node, two: &Node) {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_away() {
+async fn rolled_back_manager_catches_up_while_another_is_down() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     // The leader remembers what the other one confirmed.
     let one = one.start().await;
@@ -167,7 +167,7 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
 }
 
 #[skep_sim_kernel::test]
-async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
+async fn divergent_log_is_always_detected() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.roll_back(&copy);
     // No reachable manager has the lost entries.
@@ -200,7 +200,7 @@ async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
+async fn manager_rolled_back_past_purged_log_gets_snapshot() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     let one = one.start().await;
     let three = three.start().await;
@@ -231,14 +231,14 @@ async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
 
 /// Follows a worker's session, and publishes the index that the managers report.
 fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinHandle<()>) {
-    let (heard, seen) = watch::channel(0);
+    let (seen_tx, seen) = watch::channel(0);
     let SessionHandle { mut events, sender } = handle;
     let listening = tokio::spawn(async move {
         // The session ends with its sender.
         let _sender = sender;
         while let Some(event) = events.recv().await {
             if let SessionEvent::CommitProof(seen) = event {
-                heard.send_replace(seen.index);
+                seen_tx.send_replace(seen.index);
             }
         }
     });
@@ -246,7 +246,7 @@ fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinH
 }
 
 #[skep_sim_kernel::test]
-async fn a_node_remembers_what_the_managers_in_reach_forgot() {
+async fn node_detects_rollback_of_reachable_managers() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
@@ -257,8 +257,8 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
     let two = two.start().await;
     one.write_many("late", 30).await;
     let index = one.running.manager.state().borrow().index;
-    let told = seen.wait_for(|seen| *seen >= index);
-    timeout(TIMEOUT, told).await.unwrap().unwrap();
+    let received = seen.wait_for(|seen| *seen >= index);
+    timeout(TIMEOUT, received).await.unwrap().unwrap();
     let one = one.halt().await;
     let two = two.halt().await;
     two.roll_back(&copy);
@@ -277,7 +277,7 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
+async fn restored_sole_manager_requires_force_new_cluster() {
     let node = first_manager().await;
     node.write("kept").await.unwrap();
     let stopped = node.halt().await;
@@ -336,7 +336,7 @@ fn damage(stopped: &Stopped, change: impl FnOnce(&mut ClusterState)) {
 }
 
 #[skep_sim_kernel::test]
-async fn the_odd_one_out_is_no_voter_any_more() {
+async fn diverged_manager_is_removed_from_voters() {
     let [one, two, three] = three_managers().await;
     one.write("app").await.unwrap();
     until("all have it", || three.has("app")).await;
@@ -379,7 +379,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
+async fn forced_new_cluster_ignores_old_manager() {
     let [one, two, three] = three_managers().await;
     one.write("kept").await.unwrap();
     until("it has all", || two.has("kept")).await;
@@ -387,7 +387,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     one.write("lost").await.unwrap();
     let one = one.halt().await;
     three.halt().await;
-    let go_on = async |stopped: Stopped, after| {
+    let resume = async |stopped: Stopped, after| {
         let (_, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
         let running = force_new_cluster(
             stopped.directory.path(),
@@ -405,7 +405,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
             listen: stopped.listen,
         }
     };
-    let two = go_on(two, 0).await;
+    let two = resume(two, 0).await;
     assert!(two.has("kept") && !two.has("lost"));
     let generation = two.cluster().generation;
     // The manager returns, and learns that it is a worker.
@@ -415,18 +415,24 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     demote(directory.path(), Some(one.running), generation, None)
         .await
         .unwrap();
-    let facts = || load(directory.path(), None).unwrap().unwrap().0;
-    assert_eq!((facts().raft_id, list_retained(directory.path()).len()), (0, 1));
+    let member_info = || load(directory.path(), None).unwrap().unwrap().0;
+    assert_eq!(
+        (member_info().raft_id, list_retained(directory.path()).len()),
+        (0, 1)
+    );
     stop_all([two]).await;
     let after = restore_retained(directory.path()).unwrap();
-    assert_eq!((facts().raft_id, list_retained(directory.path()).len()), (1, 0));
-    let one = go_on(Stopped { directory, listen }, after).await;
+    assert_eq!(
+        (member_info().raft_id, list_retained(directory.path()).len()),
+        (1, 0)
+    );
+    let one = resume(Stopped { directory, listen }, after).await;
     assert!(one.has("kept") && one.has("lost") && one.cluster().generation > generation);
     stop_all([one]).await;
 }
 
 #[skep_sim_kernel::test]
-async fn managers_that_lack_changes_say_so_and_ask_for_no_more_managers() {
+async fn managers_missing_entries_report_it_without_suggesting_more_managers() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     one.halt().await;

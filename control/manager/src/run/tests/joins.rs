@@ -20,7 +20,7 @@ impl Node {
     async fn joining_manager(&self) -> (TempDir, Arc<RunningManager>) {
         let (directory, _, joined) = self.join_as(&self.cluster().worker_token).await;
         let worker = joined.unwrap();
-        self.ask_for(&worker.identity.node_id, Role::Manager)
+        self.set_role(&worker.identity.node_id, Role::Manager)
             .await
             .unwrap();
         let renewed = self.client_of(&worker.identity).renew().await.unwrap();
@@ -47,23 +47,23 @@ impl Node {
 }
 
 #[skep_sim_kernel::test]
-async fn a_newcomer_votes_only_when_it_has_caught_up() {
+async fn learner_votes_only_after_catching_up() {
     let one = first_manager().await;
     let (_directory, two) = one.joining_manager().await;
     let two_id = two.identity.node_id.clone();
     two.group().slow_disk(HANG_DURATION);
-    let entering = one.start_join(&two);
+    let join_task = one.start_join(&two);
     until("it is a member", || one.members() != (vec![1], vec![])).await;
     // Longer than the leader lets one request wait.
     sleep(Duration::from_secs(4)).await;
     assert_eq!(one.members(), (vec![1], vec![2]));
-    assert!(one.running.manager.join_progress(2).is_some() && !entering.is_finished());
+    assert!(one.running.manager.join_progress(2).is_some() && !join_task.is_finished());
     one.write("meanwhile").await.unwrap();
     let refused = one.running.manager.check_removal(1).await.unwrap_err();
     assert!(refused.to_string().contains("the last manager"), "{refused}");
 
     // The joining manager crashes, and the leader cleans up.
-    entering.abort();
+    join_task.abort();
     until("it is taken out", || {
         one.running.leader_runner.joins.age_joins();
         one.members() == (vec![1], vec![]) && one.record(&two_id).manager_address.is_empty()
@@ -91,14 +91,14 @@ async fn a_slow_join_shows_progress_when_the_log_fits_into_one_append() {
     }
     let (_directory, two) = one.joining_manager().await;
     two.group().slow_disk(Duration::from_millis(300));
-    let entering = one.start_join(&two);
+    let join_task = one.start_join(&two);
     let mut shown = Vec::new();
     until("the join ends", || {
         shown.extend(one.running.manager.join_progress(2));
-        entering.is_finished()
+        join_task.is_finished()
     })
     .await;
-    entering.await.unwrap().unwrap();
+    join_task.await.unwrap().unwrap();
     shown.dedup();
     let steps = shown.iter().filter(|percent| (1..90).contains(*percent));
     assert!(steps.count() >= 3, "{shown:?}");
@@ -106,29 +106,29 @@ async fn a_slow_join_shows_progress_when_the_log_fits_into_one_append() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
+async fn learner_demoted_during_catch_up_never_votes() {
     let one = first_manager().await;
     let (_directory, two) = one.joining_manager().await;
     two.group().slow_disk(HANG_DURATION);
-    let entering = one.start_join(&two);
+    let join_task = one.start_join(&two);
     until("it is a learner", || one.members() == (vec![1], vec![2])).await;
     until("its address is known", || {
         !one.record(&two.identity.node_id).manager_address.is_empty()
     })
     .await;
-    one.ask_for(&two.identity.node_id, Role::Worker).await.unwrap();
+    one.set_role(&two.identity.node_id, Role::Worker).await.unwrap();
     two.group().slow_disk(Duration::ZERO);
     until("it is out", || {
         assert_eq!(one.members().0, [1]);
         one.members().1.is_empty()
     })
     .await;
-    entering.abort();
+    join_task.abort();
     stop_all([one]).await;
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
+async fn join_with_port_in_use_leaves_no_node() {
     let one = first_manager().await;
     let directory = tempfile::tempdir().unwrap();
     let remotes = [one.listen.to_string()];
@@ -157,8 +157,8 @@ async fn a_manager_that_is_dropped_frees_its_port_and_its_store() {
     } = first_manager().await;
     drop(running);
     until("the port is free", || std::net::TcpListener::bind(listen).is_ok()).await;
-    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-    let again = start_again(facts.manager_config(directory.path(), identity, None));
+    let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
+    let again = start_again(member_info.manager_config(directory.path(), identity, None));
     let running = timeout(TIMEOUT, again).await.unwrap().unwrap();
     running.manager.propose(network("again")).await.unwrap();
     running.stop().await;

@@ -30,7 +30,7 @@ async fn create_config(manager: &Node, number: usize) -> PayloadReference {
 }
 
 #[skep_sim_kernel::test]
-async fn a_new_session_brings_more_than_one_message_holds() {
+async fn initial_assignments_may_exceed_message_limit() {
     let one = first_manager().await;
     let joined = one.join_as(&one.cluster().worker_token).await.2.unwrap();
     let mut spec = ServiceSpec {

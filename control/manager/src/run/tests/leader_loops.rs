@@ -97,7 +97,7 @@ pub(super) fn service_spec(replicas: u64) -> ServiceSpec {
 }
 
 #[skep_sim_kernel::test]
-async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal() {
+async fn task_is_released_after_all_connected_nodes_apply_withdrawal() {
     let one = first_manager().await;
     let manager = &one.running.manager;
     let (_first, _, joined) = one.join_as(&one.cluster().worker_token).await;
@@ -189,12 +189,12 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
     until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
     let two = one.join_manager().await;
     assert!(two.has("n19"));
-    let (facts, identity) = {
+    let (member_info, identity) = {
         let found = load(two.directory.path(), None).unwrap().unwrap();
         two.running.stop().await;
         found
     };
-    let running = start_again(facts.manager_config(two.directory.path(), identity, None))
+    let running = start_again(member_info.manager_config(two.directory.path(), identity, None))
         .await
         .unwrap();
     assert!(
@@ -244,7 +244,7 @@ async fn a_worker_that_is_silent_goes_down_and_comes_back() {
 }
 
 #[skep_sim_kernel::test]
-async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
+async fn floating_ip_added_via_follower_is_ranked_and_sent_to_nodes() {
     let nodes = three_managers().await;
     let follower = nodes.iter().find(|node| !node.leads()).unwrap();
     let manager = &follower.running.manager;
@@ -264,10 +264,10 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
     let applied = manager.propose(Change::CreateFloatingIp(create)).await.unwrap();
     assert_eq!(applied.address, "192.0.2.100/24".parse().ok());
     let index = manager.state().borrow().nodes[&joined.identity.node_id].index;
-    let told = |node: &FakeNode| node.items.floating_ips.values().next().cloned();
+    let floating_ip = |node: &FakeNode| node.items.floating_ips.values().next().cloned();
     worker
         .step_until("an owner", |node| {
-            told(node).is_some_and(|item| item.owners == [index])
+            floating_ip(node).is_some_and(|item| item.owners == [index])
         })
         .await;
     let version = manager.state().borrow().nodes[&joined.identity.node_id]
@@ -286,13 +286,15 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
     manager.propose(Change::UpdateNode(drain)).await.unwrap();
     worker
         .step_until("no owner", |node| {
-            told(node).is_some_and(|item| item.owners.is_empty())
+            floating_ip(node).is_some_and(|item| item.owners.is_empty())
         })
         .await;
-    println!("ranks told {:?} after the drain", drained.elapsed());
+    println!("ranks sent {:?} after the drain", drained.elapsed());
     let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await.unwrap();
-    worker.step_until("no address", |node| told(node).is_none()).await;
+    worker
+        .step_until("no address", |node| floating_ip(node).is_none())
+        .await;
     stop_all(nodes).await;
 }
 
@@ -311,7 +313,7 @@ async fn writes_through_leader_and_follower() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
+async fn hello_changed_during_session_open_reaches_leader() {
     let one = first_manager().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
@@ -330,7 +332,7 @@ async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
     };
     handle.sender.send(NodeMessage::Status(changed)).await.unwrap();
     managers.send_replace(joined.managers.clone());
-    until("the leader has the new greeting", || {
+    until("the leader has the new hello", || {
         let state = one.running.manager.state().borrow().clone();
         state.nodes[&joined.identity.node_id].message == "the disk is full"
     })

@@ -56,8 +56,8 @@ async fn a_report_of_empty_elements_is_not_decoded() {
     let manager = first_manager().await;
     let worker = join_worker(&manager).await;
     let reports = vec![TaskReport::default(); 10_000];
-    let word = Some(AgentMessage::Report(Report { reports }));
-    let messages = tokio_stream::once(NodeToManager { message: word }).chain(tokio_stream::pending());
+    let message = Some(AgentMessage::Report(Report { reports }));
+    let messages = tokio_stream::once(NodeToManager { message }).chain(tokio_stream::pending());
     let mut client = DispatcherClient::new(connect(&worker, &manager));
     let status = client.session(messages).await.unwrap_err();
     assert!(status.message().contains("more than 1024 tasks"), "{status}");

@@ -15,7 +15,7 @@ async fn slow_disks(nodes: &[Node], delay: Duration) {
 }
 
 #[skep_sim_kernel::test]
-async fn slow_disks_cost_no_leader() {
+async fn slow_disks_cause_no_election() {
     let nodes = three_managers().await;
     let term = nodes[0].term();
     slow_disks(&nodes[1..], DISK_DELAY).await;
@@ -61,7 +61,7 @@ fn config(name: &str, bytes: usize) -> Change {
 }
 
 #[skep_sim_kernel::test]
-async fn large_configs_cost_no_leader() {
+async fn large_configs_cause_no_election() {
     let nodes = three_managers().await;
     let term = nodes[0].term();
     for (number, node) in nodes.iter().enumerate() {
@@ -92,7 +92,7 @@ async fn large_configs_cost_no_leader() {
 }
 
 #[skep_sim_kernel::test]
-async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
+async fn writes_survive_election_and_apply_once() {
     let [one, two, three] = three_managers().await;
     let mut writes = Vec::new();
     for number in 0..20 {
@@ -118,7 +118,7 @@ async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_log_of_few_large_entries_is_shortened() {
+async fn log_with_few_large_entries_is_compacted() {
     let one = first_manager().await;
     let group = one.running.group();
     for number in 0..20 {

@@ -94,7 +94,7 @@ async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
 }
 
 #[skep_sim_kernel::test]
-async fn managers_that_leave_together_leave_a_leader_behind() {
+async fn concurrent_leaves_keep_a_leader() {
     let [one, two, three] = three_managers().await;
     let four = one.join_manager().await;
     let five = one.join_manager().await;
@@ -121,7 +121,7 @@ async fn managers_that_leave_together_leave_a_leader_behind() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_died_a_moment_ago_does_not_count() {
+async fn just_failed_manager_does_not_count_for_quorum() {
     let [one, two, three] = three_managers().await;
     one.running.manager.check_removal(2).await.unwrap();
     three.running.cut_off(true);
@@ -163,7 +163,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
+async fn leader_recovers_from_cancelled_transfer() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let proposer = &one.running.proposer;
@@ -175,7 +175,7 @@ async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    let handing_over = async {
+    let transfer = async {
         while !proposer.transfer_leadership().await {
             sleep(Duration::from_millis(20)).await;
         }
@@ -183,7 +183,7 @@ async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     tokio::select! {
         biased;
         () = yielding => {}
-        _ = timeout(TIMEOUT, handing_over) => panic!("the hand-over was not cut short"),
+        _ = timeout(TIMEOUT, transfer) => panic!("the hand-over was not cut short"),
     }
     two.running.group().slow_disk(Duration::ZERO);
     two.write("meanwhile").await.unwrap();

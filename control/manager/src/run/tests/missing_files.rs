@@ -11,45 +11,48 @@ fn refusal(directory: &std::path::Path) -> String {
 }
 
 #[skep_sim_kernel::test]
-async fn whatever_is_missing_is_named_and_nothing_is_removed() {
+async fn missing_file_is_reported_and_nothing_is_removed() {
     let node = first_manager().await;
     node.write("app").await.unwrap();
     let stopped = node.halt().await;
     let directory = stopped.directory.path();
     let listen = stopped.listen;
     for missing in ["node.json", "node.crt", "root.crt"] {
-        let aside = tempfile::tempdir().unwrap();
-        let there = directory.join(missing);
-        let kept = aside.path().join(missing);
-        std::fs::rename(&there, &kept).unwrap();
+        let stash = tempfile::tempdir().unwrap();
+        let original = directory.join(missing);
+        let kept = stash.path().join(missing);
+        std::fs::rename(&original, &kept).unwrap();
         let text = refusal(directory);
         assert!(text.contains(&format!("{missing} is missing")), "{text}");
         // A new swarm would destroy the old one.
-        let made = init(directory, listen, "127.0.0.1:1", init_again()).await;
+        let result = init(directory, listen, "127.0.0.1:1", init_again()).await;
         assert!(
-            matches!(made, Err(RunError::Missing { .. } | RunError::AlreadyMember)),
+            matches!(result, Err(RunError::Missing { .. } | RunError::AlreadyMember)),
             "{missing}"
         );
         assert!(directory.join("raft/raft.redb").exists());
-        std::fs::rename(&kept, &there).unwrap();
+        std::fs::rename(&kept, &original).unwrap();
     }
     for missing in ["raft.redb", "raft.key"] {
         let copy = stopped.copy();
         std::fs::remove_file(copy.path().join("raft").join(missing)).unwrap();
-        let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
-        let started = start(facts.manager_config(copy.path(), identity, None)).await;
+        let (member_info, identity) = load(copy.path(), None).unwrap().unwrap();
+        let started = start(member_info.manager_config(copy.path(), identity, None)).await;
         let text = started.err().unwrap().to_string();
         assert!(text.contains(missing) && text.contains("missing"), "{text}");
     }
     for damaged in ["raft.redb", "raft.key"] {
         let copy = stopped.copy();
         let path = copy.path().join("raft").join(damaged);
-        let whole = std::fs::read(&path).unwrap();
-        for bytes in [&whole[..whole.len() / 2], &[&[!whole[0]], &whole[1..]].concat()] {
+        let intact = std::fs::read(&path).unwrap();
+        for bytes in [
+            &intact[..intact.len() / 2],
+            &[&[!intact[0]], &intact[1..]].concat(),
+        ] {
             std::fs::write(&path, bytes).unwrap();
             // The node itself keeps running, and its manager reports the problem.
-            let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
-            let started = start(facts.manager_config(copy.path(), identity, None)).await;
+            let (member_info, identity) = load(copy.path(), None).unwrap().unwrap();
+            let started = start(member_info.manager_config(copy.path(), identity, None)).await;
             let text = started.err().unwrap().to_string();
             assert!(
                 text.contains("is damaged") && text.contains("demote this node"),
@@ -64,7 +67,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_snapshot_that_the_log_needs_is_missed() {
+async fn missing_required_snapshot_is_detected() {
     let node = first_manager().await;
     node.write_many("n", 20).await;
     let raft = node.running.group().core().clone();
@@ -79,14 +82,14 @@ async fn a_snapshot_that_the_log_needs_is_missed() {
     drop(raft);
     let stopped = node.halt().await;
     std::fs::remove_file(stopped.directory.path().join("raft/raft.snapshot")).unwrap();
-    let (facts, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
-    let started = start(facts.manager_config(stopped.directory.path(), identity, None)).await;
+    let (member_info, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
+    let started = start(member_info.manager_config(stopped.directory.path(), identity, None)).await;
     let text = started.err().unwrap().to_string();
     assert!(text.contains("raft.snapshot is missing"), "{text}");
 }
 
 #[skep_sim_kernel::test]
-async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
+async fn interrupted_init_is_repeatable_and_interrupted_leave_takes_priority() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     begin(path, Step::Init).unwrap();
@@ -102,12 +105,12 @@ async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
     begin(path, Step::Leave).unwrap();
     assert!(refusal(path).contains("`docker swarm leave` of this node was cut short"));
     std::fs::remove_file(path.join("node.json")).unwrap();
-    let made = init(path, listen, &listen.to_string(), init_again()).await;
-    assert!(matches!(made, Err(RunError::Unfinished { step: Step::Leave })));
+    let result = init(path, listen, &listen.to_string(), init_again()).await;
+    assert!(matches!(result, Err(RunError::Unfinished { step: Step::Leave })));
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
+async fn manager_resumes_join_after_crash() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     // The disk as it was before the others counted on this node.

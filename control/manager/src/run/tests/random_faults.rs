@@ -18,7 +18,7 @@ enum Member {
 }
 
 struct Swarm {
-    places: Vec<Member>,
+    members: Vec<Member>,
     /// A copy of the disk of [`VICTIM`].
     copy: Option<TempDir>,
     acknowledged: BTreeSet<String>,
@@ -27,7 +27,7 @@ struct Swarm {
 
 impl Swarm {
     fn up(&self) -> impl Iterator<Item = &Node> {
-        self.places.iter().filter_map(|place| match place {
+        self.members.iter().filter_map(|member| match member {
             Member::Up(node) => Some(&**node),
             Member::Down(_) => None,
         })
@@ -35,7 +35,7 @@ impl Swarm {
 
     /// A write that times out may or may not be applied.
     async fn write(&mut self, at: usize) {
-        let Member::Up(node) = &self.places[at] else {
+        let Member::Up(node) = &self.members[at] else {
             return;
         };
         for _ in 0..3 {
@@ -51,8 +51,8 @@ impl Swarm {
     }
 
     async fn toggle(&mut self, at: usize, sets_back: bool) {
-        let place = self.places.remove(at);
-        let turned = match place {
+        let member = self.members.remove(at);
+        let toggled = match member {
             Member::Up(node) => {
                 let stopped = node.halt().await;
                 if at == VICTIM && self.copy.is_none() {
@@ -68,12 +68,12 @@ impl Swarm {
                 Member::Up(Box::new(stopped.start().await))
             }
         };
-        self.places.insert(at, turned);
+        self.members.insert(at, toggled);
     }
 
     async fn all_up(&mut self) {
-        for at in 0..self.places.len() {
-            if let Member::Up(node) = &self.places[at] {
+        for at in 0..self.members.len() {
+            if let Member::Up(node) = &self.members[at] {
                 node.running.cut_off(false);
             } else {
                 self.toggle(at, false).await;
@@ -84,9 +84,9 @@ impl Swarm {
 
 async fn run_with(seed: u64) {
     println!("SKEP_SEED={seed}");
-    let mut chance = SeededRng::new(seed);
+    let mut rng = SeededRng::new(seed);
     let mut swarm = Swarm {
-        places: three_managers()
+        members: three_managers()
             .await
             .into_iter()
             .map(|node| Member::Up(Box::new(node)))
@@ -96,14 +96,14 @@ async fn run_with(seed: u64) {
         number: 0,
     };
     for _ in 0..STEPS {
-        let at = chance.below(3);
-        let step = chance.below(6);
+        let at = rng.below(3);
+        let step = rng.below(6);
         println!("step {step} at {at}");
         match step {
             0 | 1 => swarm.write(at).await,
-            2 | 3 => swarm.toggle(at, chance.below(2) == 0).await,
+            2 | 3 => swarm.toggle(at, rng.below(2) == 0).await,
             cut => {
-                if let Member::Up(node) = &swarm.places[at] {
+                if let Member::Up(node) = &swarm.members[at] {
                     node.running.cut_off(cut == 4);
                 }
             }
@@ -112,21 +112,21 @@ async fn run_with(seed: u64) {
     swarm.all_up().await;
     let all: Vec<&Node> = swarm.up().collect();
     let is_settled = || {
-        let going: Vec<&&Node> = all.iter().filter(|node| node.reason().is_none()).collect();
-        let indexes: BTreeSet<u64> = going
+        let live: Vec<&&Node> = all.iter().filter(|node| node.reason().is_none()).collect();
+        let indexes: BTreeSet<u64> = live
             .iter()
             .map(|node| node.running.manager.state().borrow().index)
             .collect();
-        going.iter().any(|node| node.leads()) && indexes.len() == 1
+        live.iter().any(|node| node.leads()) && indexes.len() == 1
     };
     until("the swarm settles", is_settled).await;
-    let going: Vec<_> = all
+    let live: Vec<_> = all
         .iter()
         .filter(|node| node.reason().is_none())
         .map(|node| node.running.manager.state().borrow().clone())
         .collect();
     assert!(
-        going.windows(2).all(|pair| pair[0] == pair[1]),
+        live.windows(2).all(|pair| pair[0] == pair[1]),
         "their states differ"
     );
     for name in &swarm.acknowledged {
@@ -138,15 +138,15 @@ async fn run_with(seed: u64) {
     }
     let reasons: Vec<_> = all.iter().filter_map(|node| node.reason()).collect();
     println!("{} writes, stopped: {reasons:?}", swarm.acknowledged.len());
-    for place in swarm.places {
-        if let Member::Up(node) = place {
+    for member in swarm.members {
+        if let Member::Up(node) = member {
             node.running.stop().await;
         }
     }
 }
 
 #[skep_sim_kernel::test]
-async fn no_acknowledged_write_vanishes_in_silence() {
+async fn no_acknowledged_write_is_silently_lost() {
     let seed = std::env::var("SKEP_SEED").map(|text| text.parse().unwrap());
     run_with(seed.unwrap_or(7)).await;
 }

@@ -55,7 +55,7 @@ fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credent
 }
 
 #[skep_sim_kernel::test]
-async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
+async fn nodes_accept_swarm_restored_from_year_old_backup() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let (_kept, _, worker) = one.join_as(&one.cluster().worker_token).await;
@@ -109,7 +109,7 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
+async fn failed_restore_is_repeatable_and_keeps_lock() {
     let one = first_manager().await;
     one.write("saved").await.unwrap();
     let mut state = state_of(&one);
@@ -145,8 +145,8 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     ));
     running.stop().await;
     assert!(matches!(load(path, None), Err(RunError::Locked)));
-    let (facts, identity) = load(path, Some(&key)).unwrap().unwrap();
-    let config = facts.manager_config(path, identity, Some(key));
+    let (member_info, identity) = load(path, Some(&key)).unwrap().unwrap();
+    let config = member_info.manager_config(path, identity, Some(key));
     let running = start_again(config).await.unwrap();
     running.manager.barrier().await.unwrap();
     assert!(running.manager.state().borrow().network_named("saved").is_some());

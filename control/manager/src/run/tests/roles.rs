@@ -16,7 +16,7 @@ impl Node {
         self.running.manager.state().borrow().nodes[node_id].clone()
     }
 
-    pub(super) async fn ask_for(&self, node_id: &str, role: Role) -> Result<Applied, ControlError> {
+    pub(super) async fn set_role(&self, node_id: &str, role: Role) -> Result<Applied, ControlError> {
         self.running.manager.barrier().await.unwrap();
         let record = self.record(node_id);
         let change = UpdateNode {
@@ -40,7 +40,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
     let one = first_manager().await;
     let (directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let worker = joined.unwrap();
-    one.ask_for(&worker.identity.node_id, Role::Manager)
+    one.set_role(&worker.identity.node_id, Role::Manager)
         .await
         .unwrap();
     let raft_id = one.record(&worker.identity.node_id).raft_id;
@@ -67,8 +67,10 @@ async fn a_worker_is_promoted_and_demoted_again() {
     running.manager.propose(network("by-the-new-one")).await.unwrap();
     assert!(one.has("by-the-new-one"));
 
-    one.ask_for(&worker.identity.node_id, Role::Worker).await.unwrap();
-    until("it is told that it is a worker", || {
+    one.set_role(&worker.identity.node_id, Role::Worker)
+        .await
+        .unwrap();
+    until("it learns that it is a worker", || {
         let record = one.record(&worker.identity.node_id);
         record.raft_id == 0 && record.manager_address.is_empty() && voters(&one).len() == 1
     })
@@ -76,10 +78,10 @@ async fn a_worker_is_promoted_and_demoted_again() {
     let renewed = one.client_of(&renewed).renew().await.unwrap();
     assert_eq!(renewed.role, Role::Worker);
     demote(directory.path(), Some(running), 0, None).await.unwrap();
-    let (facts, _) = load(directory.path(), None).unwrap().unwrap();
-    assert_eq!(facts.raft_id, 0);
+    let (member_info, _) = load(directory.path(), None).unwrap().unwrap();
+    assert_eq!(member_info.raft_id, 0);
     let last = one.running.identity.node_id.clone();
-    let refused = one.ask_for(&last, Role::Worker).await.unwrap_err();
+    let refused = one.set_role(&last, Role::Worker).await.unwrap_err();
     assert_eq!(
         refused.to_string(),
         "attempting to demote the last manager of the swarm"
@@ -93,7 +95,7 @@ async fn the_leader_may_be_demoted() {
     let [one, two, three] = three_managers().await;
     assert!(one.leads());
     let own = one.running.identity.node_id.clone();
-    two.ask_for(&own, Role::Worker).await.unwrap();
+    two.set_role(&own, Role::Worker).await.unwrap();
     until("another leads, and it is out", || {
         (two.leads() || three.leads()) && two.record(&own).raft_id == 0
     })
@@ -104,7 +106,7 @@ async fn the_leader_may_be_demoted() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_new_root_takes_over_when_every_node_has_it() {
+async fn root_rotation_completes_when_all_nodes_renewed() {
     let [one, two, three] = three_managers().await;
     let old = one.cluster();
     let old_root = Authority {
@@ -117,13 +119,13 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
         ca_cert: new_root.root_pem.clone(),
         ca_key: new_root.root_key_pem.clone(),
     };
-    let begin = UpdateCluster {
+    let start_rotation = UpdateCluster {
         root_rotation: Some(rotation),
         ..Default::default()
     };
     one.running
         .manager
-        .propose(Change::UpdateCluster(begin))
+        .propose(Change::UpdateCluster(start_rotation))
         .await
         .unwrap();
     // The nodes renew one at a time, because nodes with the old root and nodes with both roots can
@@ -165,7 +167,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_locked_manager_starts_with_its_key_alone() {
+async fn locked_manager_starts_only_with_its_key() {
     let node = first_manager().await;
     node.write("app").await.unwrap();
     let key = UnlockKey::new([9; 32]);
@@ -175,12 +177,12 @@ async fn a_locked_manager_starts_with_its_key_alone() {
     assert!(matches!(load(path, None), Err(RunError::Locked)));
     let other = UnlockKey::new([8; 32]);
     assert!(matches!(load(path, Some(&other)), Err(RunError::Locked)));
-    let (facts, identity) = load(path, Some(&key)).unwrap().unwrap();
+    let (member_info, identity) = load(path, Some(&key)).unwrap().unwrap();
     assert_eq!(
         Identity::stored_node_id(path).unwrap(),
         Some(identity.node_id.clone())
     );
-    let config = facts.manager_config(path, identity.clone(), Some(key.clone()));
+    let config = member_info.manager_config(path, identity.clone(), Some(key.clone()));
     let running = start_again(config).await.unwrap();
     running.manager.barrier().await.unwrap();
     assert!(running.manager.state().borrow().network_named("app").is_some());
@@ -190,7 +192,7 @@ async fn a_locked_manager_starts_with_its_key_alone() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
+async fn force_new_cluster_keeps_local_state() {
     let [one, two, three] = three_managers().await;
     one.write("kept").await.unwrap();
     until("it has all", || two.has("kept")).await;
@@ -201,7 +203,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     let returning = one.running.identity.clone();
     one.running.stop().await;
     three.running.stop().await;
-    until("it hears no leader", || {
+    until("it has no leader", || {
         two.running.manager.leader().borrow().is_none()
     })
     .await;
@@ -245,7 +247,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
 }
 
 #[skep_sim_kernel::test]
-async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
+async fn requests_waiting_for_leader_end_on_shutdown() {
     let [one, two, three] = three_managers().await;
     let manager = two.running.manager.clone();
     two.running.cut_off(true);
@@ -264,7 +266,7 @@ async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
+async fn manager_rejects_rpcs_for_other_raft_id() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let membership = one.running.group().membership();
@@ -272,31 +274,31 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
     let member = membership.get_node(&two.running.raft_id).unwrap();
     let mut client = one.running.group().peers().raft(member).unwrap();
     let vote = Some(crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into());
-    for (to, is_answered) in [(own, true), (0, false), (own + 1, false)] {
+    for (to, is_accepted) in [(own, true), (0, false), (own + 1, false)] {
         let append = AppendRequest {
             vote,
             to,
             ..Default::default()
         };
-        assert_eq!(client.append(append).await.is_ok(), is_answered);
+        assert_eq!(client.append(append).await.is_ok(), is_accepted);
         let request = HeartbeatRequest {
             leader: one.running.raft_id,
             to,
             ..Default::default()
         };
-        assert_eq!(client.heartbeat(request).await.is_ok(), is_answered);
-        let ballot = VoteRequest {
+        assert_eq!(client.heartbeat(request).await.is_ok(), is_accepted);
+        let vote_request = VoteRequest {
             vote,
             to,
             ..Default::default()
         };
-        assert_eq!(client.vote(ballot).await.is_ok(), is_answered);
+        assert_eq!(client.vote(vote_request).await.is_ok(), is_accepted);
     }
     stop_all([one, two]).await;
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_does_not_lead_passes_no_decision_of_a_leader_on() {
+async fn follower_does_not_forward_leader_only_proposals() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let follower = if two.leader().await.raft_id == two.running.raft_id {

@@ -13,17 +13,17 @@ use crate::rpc::wire::dispatcher_client::DispatcherClient;
 async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver<Duration>) {
     let (mut node, _) = listener.accept().await.unwrap();
     let mut manager = TcpStream::connect(to).await.unwrap();
-    let mut carrying = std::pin::pin!(copy_bidirectional(&mut node, &mut manager));
+    let mut copying = std::pin::pin!(copy_bidirectional(&mut node, &mut manager));
     loop {
         tokio::select! {
             Some(stall) = stalls.recv() => sleep(stall).await,
-            _ = &mut carrying => return,
+            _ = &mut copying => return,
         }
     }
 }
 
 #[skep_sim_kernel::test]
-async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
+async fn session_survives_delayed_leader_pings() {
     let one = first_manager().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let identity = joined.unwrap().identity;

@@ -20,10 +20,10 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn send(&self, word: AgentMessage) {
+    async fn send(&self, message: AgentMessage) {
         let dispatcher = self.manager.dispatcher();
         dispatcher
-            .handle_message(self.node_id, self.opened.id, word)
+            .handle_message(self.node_id, self.opened.id, message)
             .await;
     }
 
@@ -98,7 +98,7 @@ impl Node {
 
 /// A leader in its term. No node goes down during a test, so only the test ends sessions and changes the
 /// state.
-async fn calm_leader() -> Node {
+async fn idle_leader() -> Node {
     let one = first_manager().await;
     let spec = ClusterSpec {
         dispatcher: DispatcherConfig {
@@ -126,8 +126,8 @@ fn failed(task_id: &str) -> Vec<TaskReport> {
 }
 
 #[skep_sim_kernel::test]
-async fn sessions_and_planning_move_with_the_lead() {
-    let one = calm_leader().await;
+async fn sessions_and_planning_follow_leadership() {
+    let one = idle_leader().await;
     let two = one.join_manager().await;
     let worker = one.join_worker().await.node_id;
     assert!(two.session(&worker).is_none());
@@ -144,8 +144,8 @@ async fn sessions_and_planning_move_with_the_lead() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() {
-    let one = calm_leader().await;
+async fn reelected_leader_resets_sessions_and_restarts_loops() {
+    let one = idle_leader().await;
     let two = one.join_manager().await;
     let worker = one.join_worker().await.node_id;
     let dispatcher = one.dispatcher();
@@ -182,8 +182,8 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
 }
 
 #[skep_sim_kernel::test]
-async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_waited() {
-    let one = calm_leader().await;
+async fn leader_without_quorum_ends_sessions_and_drops_queued_reports() {
+    let one = idle_leader().await;
     let two = one.join_manager().await;
     let worker = one.join_worker().await.node_id;
     let other = one.join_worker().await.node_id;
@@ -210,8 +210,8 @@ async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_wait
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
-    let one = calm_leader().await;
+async fn stopping_leader_ends_its_sessions() {
+    let one = idle_leader().await;
     let worker = one.join_worker().await.node_id;
     let ended = one.session(&worker).unwrap().opened.ended;
     let lead = one.running.leader_runner.clone();
@@ -221,8 +221,8 @@ async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_refused_greeting_ends_only_its_own_session() {
-    let one = calm_leader().await;
+async fn refused_hello_ends_only_its_session() {
+    let one = idle_leader().await;
     let worker = one.join_worker().await.node_id;
     let known = one.session(&worker).unwrap();
     let unknown = one.session("removed").unwrap();
@@ -232,10 +232,10 @@ async fn a_refused_greeting_ends_only_its_own_session() {
 }
 
 #[skep_sim_kernel::test]
-async fn greetings_of_one_batch_are_recorded_in_their_order() {
-    let one = calm_leader().await;
+async fn batched_hellos_are_recorded_in_order() {
+    let one = idle_leader().await;
     let worker = one.join_worker().await.node_id;
-    let (sender, news) = mpsc::channel(8);
+    let (sender, events) = mpsc::channel(8);
     for message in ["b", "c", "a"] {
         let message = message.to_string();
         let report = NodeStatus { message, ..hello() }.report(&worker);
@@ -244,14 +244,14 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
     drop(sender);
     let proposer = one.running.proposer.clone();
     let dispatcher = one.running.leader_runner.dispatcher.clone();
-    reports::propose(proposer, dispatcher, Arc::new(Mutex::new(news))).await;
+    reports::propose(proposer, dispatcher, Arc::new(Mutex::new(events))).await;
     assert_eq!(one.message_of(&worker), "a");
     stop_all([one]).await;
 }
 
 #[skep_sim_kernel::test]
-async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
-    let one = calm_leader().await;
+async fn failed_report_proposal_ends_its_session() {
+    let one = idle_leader().await;
     let proposer = one.running.proposer.clone();
     // Every proposal fails from now on.
     one.running.stop().await;
@@ -262,7 +262,7 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
     let lost = open("a");
     let replaced = open("b");
     let newer = open("b");
-    let (sender, news) = mpsc::channel(8);
+    let (sender, events) = mpsc::channel(8);
     for (node_id, session) in [("a", lost.id), ("b", replaced.id)] {
         let tasks = NodeEvent::Tasks {
             node_id: node_id.to_string(),
@@ -272,7 +272,7 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
         assert!(sender.try_send(tasks).is_ok());
     }
     drop(sender);
-    reports::propose(proposer, dispatcher.clone(), Arc::new(Mutex::new(news))).await;
+    reports::propose(proposer, dispatcher.clone(), Arc::new(Mutex::new(events))).await;
     assert!(lost.ended.is_cancelled());
     assert!(
         !newer.ended.is_cancelled(),
@@ -281,8 +281,8 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
 }
 
 #[skep_sim_kernel::test]
-async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
-    let one = calm_leader().await;
+async fn planner_wakes_after_restart_delay() {
+    let one = idle_leader().await;
     let worker = one.join_worker().await.node_id;
     let session = one.session(&worker).unwrap();
     let mut spec = service_spec(1);
@@ -299,8 +299,8 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
 }
 
 #[skep_sim_kernel::test]
-async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
-    let one = calm_leader().await;
+async fn only_managers_join_and_repeated_join_is_idempotent() {
+    let one = idle_leader().await;
     let joins = &one.running.leader_runner.joins;
     let worker = one.join_worker().await.node_id;
     for node_id in ["unknown", worker.as_str()] {
@@ -315,8 +315,8 @@ async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
 }
 
 #[skep_sim_kernel::test]
-async fn the_last_manager_is_never_taken_out_and_a_worker_that_leaves_loses_its_session() {
-    let one = calm_leader().await;
+async fn last_manager_cannot_leave_and_leaving_worker_loses_session() {
+    let one = idle_leader().await;
     let members = &one.running.leader_runner.members;
     let worker = one.join_worker().await.node_id;
     let removed = members.remove_member(one.running.raft_id).await;

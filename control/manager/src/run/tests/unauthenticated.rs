@@ -37,21 +37,21 @@ async fn token_for(node: &Node, uses: u32) -> String {
 /// Opens idle connections, some of which finish their TLS handshake.
 async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStream<TcpStream>>) {
     let mut silent = Vec::new();
-    let mut greeted = Vec::new();
+    let mut handshaken = Vec::new();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::unverified_config().unwrap()));
     for _ in 0..70 {
         let stream = TcpStream::connect(node.listen).await.unwrap();
         let name = ANY_MANAGER.try_into().unwrap();
-        greeted.push(connector.connect(name, stream).await.unwrap());
+        handshaken.push(connector.connect(name, stream).await.unwrap());
     }
     for _ in 0..430 {
         silent.push(TcpStream::connect(node.listen).await.unwrap());
     }
-    (silent, greeted)
+    (silent, handshaken)
 }
 
 #[skep_sim_kernel::test]
-async fn five_hundred_idle_connections_keep_no_node_out() {
+async fn idle_connections_do_not_lock_out_nodes() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let held = (idle(&one).await, idle(&two).await.1);
@@ -64,9 +64,9 @@ async fn five_hundred_idle_connections_keep_no_node_out() {
     stop_all([one, two, three]).await;
 }
 
-/// Calls `Ca.Issue` without a certificate, and sends `first` and then `piece` repeatedly. Returns how many
+/// Calls `Ca.Issue` without a certificate, and sends `first` and then `chunk` repeatedly. Returns how many
 /// bytes were accepted.
-async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize {
+async fn send_endless_message(node: &Node, first: Vec<u8>, chunk: Vec<u8>) -> usize {
     let trust = Trust::Pinned(
         Arc::new(tls::pinned_config(&node.running.identity.root_pem).unwrap()),
         Clock::default(),
@@ -75,10 +75,10 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
     let mut channel = dialer.channel(&node.listen.to_string(), ANY_MANAGER).unwrap();
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = sent.clone();
-    let pieces = std::iter::once(first).chain(std::iter::repeat(piece));
-    let frames = pieces.map(move |piece| {
-        counted.fetch_add(piece.len(), Ordering::Relaxed);
-        Ok::<_, tonic::Status>(Frame::data(Bytes::from(piece)))
+    let chunks = std::iter::once(first).chain(std::iter::repeat(chunk));
+    let frames = chunks.map(move |chunk| {
+        counted.fetch_add(chunk.len(), Ordering::Relaxed);
+        Ok::<_, tonic::Status>(Frame::data(Bytes::from(chunk)))
     });
     let request = Request::post("/skep.v1.Ca/Issue")
         .header("content-type", "application/grpc")
@@ -95,15 +95,15 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
 }
 
 #[skep_sim_kernel::test]
-async fn a_message_without_end_is_cut_off() {
+async fn endless_message_is_aborted() {
     let node = first_manager().await;
     // The max length of a node's message.
     let mut head = vec![0];
     head.extend_from_slice(&(60u32 << 20).to_be_bytes());
-    let taken = send_without_end(&node, head, vec![b'x'; 16 << 10]).await;
+    let taken = send_endless_message(&node, head, vec![b'x'; 16 << 10]).await;
     assert!(taken < 256 << 10, "{taken} bytes");
     // Empty messages, one after the other.
-    let taken = send_without_end(&node, vec![0; 5], vec![0; 5 * 1000]).await;
+    let taken = send_endless_message(&node, vec![0; 5], vec![0; 5 * 1000]).await;
     assert!(taken < 256 << 10, "{taken} bytes");
     let (_directory, _, joined) = node.join_as(&node.cluster().worker_token).await;
     joined.unwrap();
@@ -131,7 +131,7 @@ async fn two_managers_do_not_both_accept_the_last_use_of_a_token() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_node_that_asks_again_is_the_same_node() {
+async fn repeated_issue_request_returns_same_node() {
     let node = first_manager().await;
     let request = IssueRequest {
         token: token_for(&node, 1).await,
@@ -141,12 +141,15 @@ async fn a_node_that_asks_again_is_the_same_node() {
         ..Default::default()
     };
     let root = &node.running.identity.root_pem;
-    let ask = || issue_at(&node, root, request.clone());
+    let issue_once = || issue_at(&node, root, request.clone());
     let node_id = |reply: crate::rpc::wire::IssueResponse| {
         let identity = Identity::from_pem(reply.cert_pem, String::new(), root.clone());
         identity.unwrap().node_id
     };
-    assert_eq!(node_id(ask().await.unwrap()), node_id(ask().await.unwrap()));
+    assert_eq!(
+        node_id(issue_once().await.unwrap()),
+        node_id(issue_once().await.unwrap())
+    );
     let other = IssueRequest {
         csr_pem: generate_csr().unwrap().1,
         ..request.clone()
@@ -188,21 +191,21 @@ async fn nodes_get_a_new_probe_key_when_one_is_removed() {
         .await
         .unwrap();
     let (_, session) = &mut sessions[0];
-    let mut told: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-    while told
+    let mut keys_seen: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+    while keys_seen
         .last()
         .is_none_or(|(key, other)| *key == old || !other.is_empty())
     {
         let assignments = next_assignments(session).await;
         if let Some(swarm) = &assignments.changes.put.swarm {
-            told.push((swarm.probe_key.clone(), swarm.secondary_probe_key.clone()));
+            keys_seen.push((swarm.probe_key.clone(), swarm.secondary_probe_key.clone()));
         }
         acknowledge(session, assignments.results_in).await;
     }
-    told.dedup();
-    let new = told.last().unwrap().0.clone();
+    keys_seen.dedup();
+    let new = keys_seen.last().unwrap().0.clone();
     let expected = [(old.clone(), new.clone()), (new.clone(), old), (new, Vec::new())];
-    assert_eq!(told, expected);
+    assert_eq!(keys_seen, expected);
     stop_all([node]).await;
 }
 

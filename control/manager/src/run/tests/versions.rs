@@ -28,8 +28,8 @@ async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
 }
 
 pub(super) async fn started(directory: &TempDir, newest_level: u32) -> Result<RunningManager, RunError> {
-    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-    let mut config = facts.manager_config(directory.path(), identity, None);
+    let (member_info, identity) = load(directory.path(), None).unwrap().unwrap();
+    let mut config = member_info.manager_config(directory.path(), identity, None);
     config.newest_level = newest_level;
     start_again(config).await
 }
@@ -106,7 +106,7 @@ async fn two_versions_work_in_one_swarm() {
     assert!(held_back.ends_with(&one.running.identity.node_id), "{held_back}");
     agree(&[&one, &two, &three]).await;
 
-    // The first manager is upgraded behind a snapshot, the second replays its whole log.
+    // The first manager is upgraded behind a snapshot, the second replays its entire log.
     one.running.group().core().trigger().snapshot().await.unwrap();
     let one = restarted(one, LATER).await;
     report_version(&one, LATER).await;
@@ -123,7 +123,7 @@ async fn two_versions_work_in_one_swarm() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_manager_halts_at_a_level_that_it_does_not_know() {
+async fn manager_halts_at_unknown_feature_level() {
     let one = first_manager_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();

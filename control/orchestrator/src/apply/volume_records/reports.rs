@@ -159,8 +159,8 @@ pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext) {
     request_scans(state, at);
 }
 
-/// Asks every node to report its volumes. Tasks on unverified volumes wait until all nodes that are not down
-/// have reported.
+/// Requests a volume report from each node. Tasks on unverified volumes wait until all nodes that are not
+/// down have reported.
 pub fn request_scans(state: &mut ClusterState, at: ApplyContext) {
     if !state.volumes.is_empty() {
         let members = state

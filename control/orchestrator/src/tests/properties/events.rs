@@ -356,11 +356,11 @@ pub fn apply_event(world: &mut World, event: &Event) {
                 let applied = world.apply(change);
                 if applied.rejection.is_some() {
                     let index = world.state.index;
-                    let answers = world.state.responses.clone();
+                    let cached = world.state.responses.clone();
                     assert_eq!(
                         ClusterState {
                             index,
-                            responses: answers,
+                            responses: cached,
                             ..before
                         },
                         world.state,

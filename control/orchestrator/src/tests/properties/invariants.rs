@@ -83,7 +83,7 @@ pub fn assert_allocation(state: &ClusterState) {
     }
     for service in state.services.values() {
         let known = scope_of(service).is_none_or(|address| state.floating_ip(address).is_some());
-        assert!(known, "a service asks for an address that is gone");
+        assert!(known, "a service requests an address that is gone");
     }
 }
 
@@ -112,9 +112,9 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
 /// Checks that no slot has more than two tasks that should run (an old task and its replacement). A global
 /// task must have a node. A job must exceed neither its concurrency nor its total completions.
 pub fn assert_slots(state: &ClusterState) {
-    let mut wanted: BTreeMap<_, usize> = BTreeMap::new();
+    let mut desired: BTreeMap<_, usize> = BTreeMap::new();
     for task in state.tasks.values().filter(|t| occupies_slot(t)) {
-        let of_place = wanted.entry((&task.service_id, slot_key_of(task))).or_default();
+        let of_place = desired.entry((&task.service_id, slot_key_of(task))).or_default();
         *of_place += 1;
         assert!(*of_place <= 2, "three wanted tasks in one place");
         assert!(!task.preassigned || (task.slot == 0 && !task.node_id.is_empty()));

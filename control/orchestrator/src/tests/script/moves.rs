@@ -53,7 +53,7 @@ pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Res
     Ok(Change::StartMoves(StartMoves { moves }))
 }
 
-/// One line for the newest state of each move, with the nodes that are told of the move.
+/// One line for the newest state of each move, with the nodes that are assigned the move.
 pub fn show(world: &World) -> String {
     let state = &world.state;
     let line = |of: &VolumeMove| {

@@ -30,7 +30,7 @@ struct TaskHistory {
     ran: Option<Timestamp>,
     /// When the task ended by itself or became unhealthy.
     failed: Option<Timestamp>,
-    /// When the managers told the task to stop although it was healthy.
+    /// When the managers stopped the task although it was healthy.
     dropped: Option<Timestamp>,
 }
 
@@ -113,12 +113,12 @@ impl UpdateChecker {
     fn begin(&mut self, state: &ClusterState) {
         self.spec_version = service(state).spec_version;
         self.before = self.lives.len();
-        let mut places: BTreeMap<OwnedSlot, bool> = BTreeMap::new();
+        let mut slots: BTreeMap<OwnedSlot, bool> = BTreeMap::new();
         for task in state.tasks.values().filter(|t| should_run(t)) {
             let node = state.nodes.get(&task.node_id).map(|n| &**n);
-            *places.entry(slot_of(task)).or_default() |= is_up_to_date(service(state), task, node);
+            *slots.entry(slot_of(task)).or_default() |= is_up_to_date(service(state), task, node);
         }
-        self.outdated = places
+        self.outdated = slots
             .into_iter()
             .filter(|(_, clean)| !clean)
             .map(|(home, _)| home)
@@ -207,14 +207,14 @@ impl UpdateChecker {
     fn has_failed(&self, service: &Service, now: Timestamp) -> bool {
         let config = rollout::config(service);
         let monitor = rollout::monitor(&config);
-        let places = service.update_progress.map_or(1, |p| p.slots.max(1));
+        let slots = service.update_progress.map_or(1, |p| p.slots.max(1));
         let fails = |home: &&OwnedSlot| {
             let tasks = self.new_tasks(home, monitor, now);
             tasks.last().is_some_and(|life| life.fails_update(monitor - 1))
         };
         let failures = self.outdated.iter().filter(fails).count();
         config.failure_action() != FailureAction::Continue
-            && failures as f32 / places as f32 > config.max_failure_ratio
+            && failures as f32 / slots as f32 > config.max_failure_ratio
     }
 
     fn check_completed(&self, state: &ClusterState, now: Timestamp) {

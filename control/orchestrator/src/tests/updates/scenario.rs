@@ -16,7 +16,7 @@ const TIME_LIMIT: Nanos = 1_500 * SECOND;
 /// How long a new task may take to start running, in seconds.
 pub const DEADLINE: i64 = 30;
 
-/// The behaviour of a simulated task after it is told to start.
+/// The behaviour of a simulated task once its desired state is RUNNING.
 #[derive(Clone, Copy, Debug)]
 pub enum TaskBehaviour {
     /// The task's image is missing.
@@ -154,7 +154,7 @@ pub fn any_scenario() -> impl Strategy<Value = Scenario> {
 }
 
 impl Scenario {
-    /// A trial with default settings, in which all tasks run well.
+    /// A scenario with default settings, in which all tasks run well.
     pub fn plain(replicas: u64) -> Scenario {
         Scenario {
             nodes: 2,
@@ -202,15 +202,15 @@ impl Scenario {
         };
         let mut checker = UpdateChecker::new(&world);
         update(&mut world, &mut checker, Edit::Task);
-        let begin = world.now;
+        let start = world.now;
         let mut disturbances = self.disturbances.clone();
         disturbances.sort_by_key(|(at, ..)| std::cmp::Reverse(*at));
-        while world.now < begin + TIME_LIMIT {
-            while let Some((_, n, what)) = disturbances.pop_if(|(at, ..)| begin + *at * SECOND <= world.now) {
+        while world.now < start + TIME_LIMIT {
+            while let Some((_, n, what)) = disturbances.pop_if(|(at, ..)| start + *at * SECOND <= world.now) {
                 disturb(&mut world, &mut checker, &format!("n{}", n % self.nodes), what);
             }
             let wake_at = settle(&mut world, &mut machines, &mut checker);
-            let next = disturbances.last().map(|(at, ..)| begin + at * SECOND);
+            let next = disturbances.last().map(|(at, ..)| start + at * SECOND);
             let Some(next) = [wake_at, machines.next, next].into_iter().flatten().min() else {
                 break;
             };
@@ -287,7 +287,7 @@ struct Machines<'a> {
     courses: &'a [TaskBehaviour],
     /// The number of the last task that was created before the update. Tasks up to this number stay healthy.
     old: u32,
-    /// When each task was told to run.
+    /// When each task's desired state became RUNNING.
     begun: BTreeMap<String, Timestamp>,
     /// The time of the next change in any task's state.
     next: Option<Timestamp>,

@@ -23,7 +23,7 @@ fn check(has_backups: bool, has_copies: bool, history: &[Event]) {
 }
 
 #[test]
-fn a_replica_that_was_scaled_away_does_not_hide_the_backup() {
+fn scaled_down_replica_does_not_hide_the_backup() {
     check(
         true,
         false,
@@ -74,7 +74,7 @@ fn a_restored_swarm_finds_the_data_after_a_failover() {
 }
 
 #[test]
-fn a_copy_is_not_given_up_while_its_node_reboots() {
+fn standby_is_kept_while_its_node_reboots() {
     check(
         false,
         true,

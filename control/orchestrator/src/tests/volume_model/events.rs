@@ -327,7 +327,7 @@ impl Model {
             let valid = disk
                 .iter()
                 .filter(|(name, _)| !self.has_moved_away(node_id, name));
-            valid.filter_map(|(_, folder)| folder.data)
+            valid.filter_map(|(_, dir)| dir.data)
         });
         let state = &self.world.state;
         let copies = state
@@ -403,13 +403,12 @@ impl Model {
             let members = (0..HOSTS).filter(|host| !self.hosts[*host].is_off && self.is_member(*host));
             members
                 .filter_map(|host| self.hosts[host].disk.get(name))
-                .any(|folder| {
+                .any(|dir| {
                     let is_recorded =
                         |marker: &VolumeMarker| record.is_some_and(|record| record.id == marker.id);
-                    folder
-                        .data
+                    dir.data
                         .is_some_and(|data| data.lineage == lineage && self.oracle.is_newest(data))
-                        && (!self.has_rule || folder.marker.as_ref().is_some_and(is_recorded))
+                        && (!self.has_rule || dir.marker.as_ref().is_some_and(is_recorded))
                 })
         };
         let known = self.oracle.users_where(is_known);
@@ -418,12 +417,12 @@ impl Model {
 
     /// Runs the first command of `skep status` that works. Returns false if there is none.
     pub fn follow_advice(&mut self, candidate: usize) -> bool {
-        let facts = Observations {
+        let observations = Observations {
             now: self.world.now / SECOND,
             ..Observations::default()
         };
         let mut findings = Vec::from_iter(
-            find(&self.world.state, &facts)
+            find(&self.world.state, &observations)
                 .into_iter()
                 .map(|fault| fault.finding),
         );
@@ -450,11 +449,11 @@ impl Model {
                 .find(|node| node.id == name || node_name(node) == name);
             node.map(|node| node.id.clone()).unwrap()
         };
-        let begin = remedy
+        let start = remedy
             .find("skep volume ")
             .or(remedy.find("docker node rm "))
             .unwrap_or(0);
-        match Vec::from_iter(remedy[begin..].split(' '))[..] {
+        match Vec::from_iter(remedy[start..].split(' '))[..] {
             ["docker", "node", "rm", node] => self.remove_node(&node_id(node)),
             ["skep", "volume", "failover", "--from", node] => self.fail_over(&node_id(node)),
             ["skep", "volume", "move", name, "--from", from, "--to", to] => {

@@ -344,17 +344,17 @@ impl Model {
         let Some(copy) = self.world.state.volume_replications.get(&item.id).cloned() else {
             return;
         };
-        let holder = self
+        let standby = self
             .host_of(&copy.to)
-            .filter(|holder| !self.hosts[*holder].is_off);
+            .filter(|standby| !self.hosts[*standby].is_off);
         let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.interval;
-        let Some(holder) = holder.filter(|_| is_due) else {
+        let Some(standby) = standby.filter(|_| is_due) else {
             return;
         };
         let Some(contents) = self.hosts[host].read(items, &item.volumes) else {
             return;
         };
-        self.hosts[holder].received.insert(item.id.clone(), contents);
+        self.hosts[standby].received.insert(item.id.clone(), contents);
         let status = ReplicationStatus {
             port: Some(1),
             at: self.world.now,
@@ -391,11 +391,7 @@ impl Model {
                 state: state as i32,
             });
         }
-        report.markers = host
-            .disk
-            .values()
-            .filter_map(|folder| folder.marker.clone())
-            .collect();
+        report.markers = host.disk.values().filter_map(|dir| dir.marker.clone()).collect();
         if report != host.last_report || !is_recorded {
             host.last_report = report.clone();
             self.apply(Change::ReportVolumes(report));

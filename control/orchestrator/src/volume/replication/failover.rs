@@ -87,10 +87,10 @@ pub fn recovery_advice(state: &ClusterState, node_id: &str) -> String {
         let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
         if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
             let command = candidates::choose_command(&VolumeGroup::for_volume(state, record), record, None);
-            return format!("start {name} again, or let the copy's node take the tasks; or run {command}");
+            return format!("start {name} again, or let the standby node take the tasks; or run {command}");
         }
         return format!(
-            "start {name} again; or, if it stays off, go on with the copy: skep volume failover --from {name}"
+            "start {name} again; or, if it stays off, fail over to the standby: skep volume failover --from {name}"
         );
     }
     let (saved, unsaved): (Vec<_>, Vec<_>) =
@@ -125,14 +125,14 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
             .iter()
             .find(|volume| !replication.volumes.contains(volume))
         {
-            return Err(format!("the copy lacks {missing}, which the same tasks use"));
+            return Err(format!("the standby lacks {missing}, which the same tasks use"));
         }
         let standby = state
             .nodes
             .get(&replication.to)
-            .ok_or("the node with the copy was removed")?;
+            .ok_or("the standby node was removed")?;
         if standby.state() == NodeState::Down {
-            return Err(format!("{} has the copy, and is down too", node_name(standby)));
+            return Err(format!("{} is the standby, and is down too", node_name(standby)));
         }
         if let Some(reason) = group
             .failed_precondition()
@@ -157,7 +157,7 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
         .map(fail_over_to);
     let newest = results
         .next()
-        .unwrap_or_else(|| Err("there is no copy".to_string()));
+        .unwrap_or_else(|| Err("there is no standby".to_string()));
     newest.or_else(|reason| results.find_map(Result::ok).ok_or(reason))
 }
 
@@ -219,7 +219,7 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Optio
         format!("Start {standby}, and run 'skep volume failover --from {name}' first")
     };
     Some(format!(
-        "node {name} has the data of {}, and {standby} has a copy. {advice}. To go on without the data, give its services the label skep.volume.replication=off",
+        "node {name} has the data of {}, and {standby} has a standby copy. {advice}. To continue without the data, give its services the label skep.volume.replication=off",
         replication.volumes.join(", ")
     ))
 }

@@ -83,7 +83,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
     if failover_timeout(spec).is_some() && get(spec, REPLICATION) == OFF {
         let text = get(spec, FAILOVER);
         return Err(format!(
-            "label {FAILOVER}={text}: a fail-over needs a copy, and the label {REPLICATION} is off"
+            "label {FAILOVER}={text}: failover needs a standby, and the label {REPLICATION} is off"
         ));
     }
     Ok(())
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failover_needs_a_copy() {
+    fn failover_requires_replication() {
         let mut spec = ServiceSpec::default();
         spec.labels.insert(FAILOVER.into(), "5m".into());
         assert!(check(&spec).is_ok());

@@ -121,7 +121,7 @@ impl ConsistencyGroup<'_> {
     pub fn no_standby_reason(&self) -> String {
         let exclusion = self.settings.as_ref().err();
         exclusion
-            .map_or("no other node has taken a copy yet", |exclusion| {
+            .map_or("no other node has become its standby yet", |exclusion| {
                 &exclusion.reason
             })
             .to_string()
@@ -152,7 +152,7 @@ fn settings(state: &ClusterState, node_id: &str, linked: &MoveGroup) -> Result<S
         state.replication_interval != 0 || failover.is_some() || specs().any(labels::is_enabled);
     let reason = match is_requested {
         true => failed_precondition(state, node_id, linked, &users),
-        false => Some("copies are off ('skep volume replication')".to_string()),
+        false => Some("replication is off ('skep volume replication')".to_string()),
     };
     if let Some(reason) = reason {
         return Err(Exclusion {
@@ -186,7 +186,7 @@ fn failed_precondition(
         let name = &service.spec.name;
         if is_cluster(&service.spec) && !labels::is_enabled(&service.spec) {
             Some(format!(
-                "service {name} is a cluster that copies its own data, and an old copy could break it"
+                "service {name} is a cluster that replicates its own data, and an old copy could break it"
             ))
         } else if task.is_data_elsewhere {
             Some("its data is not on the node".to_string())

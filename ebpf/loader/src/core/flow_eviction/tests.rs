@@ -60,19 +60,19 @@ fn all_in(numbers: &[u32], range: Range<u32>) -> bool {
 }
 
 #[test]
-fn only_a_full_table_makes_room() {
+fn evicts_only_when_table_is_full() {
     assert!(!is_full(LIMIT * 95 / 100, LIMIT) && is_full(LIMIT, LIMIT));
-    assert!(!is_full(LIMIT - HEADROOM, LIMIT), "room was just made");
+    assert!(!is_full(LIMIT - HEADROOM, LIMIT), "flows were just evicted");
 }
 
 #[test]
-fn among_equals_the_longest_silent_go() {
+fn ties_evict_longest_idle_flows() {
     let numbers = evicted(&[flows(0..1024, v4, |number| number)], &waiting(6, FLOW_MESH));
     assert_eq!(numbers, (1024 - 70..1024).collect::<Vec<_>>());
 }
 
 #[test]
-fn who_fills_the_table_pushes_out_only_his_own() {
+fn client_that_fills_table_evicts_only_own_flows() {
     let one: fn(u32) -> IpAddr = |_| v4(9999);
     let twenty = |number| v4(9000 + number % 20);
     let site = |number| Ipv6Addr::new(0x2001, 0xdb8, 1, number as u16, 0, 0, 0, 1).into();
@@ -91,14 +91,14 @@ fn a_proxy_keeps_its_flows_while_vanished_clients_have_some() {
 }
 
 #[test]
-fn forged_datagrams_push_out_no_connection() {
+fn forged_datagrams_evict_no_connection() {
     let datagrams = as_kind(flows(600..1024, v4, |_| 0), FLOW_MESH, UDP);
     let numbers = evicted(&[flows(0..600, v4, |_| 80_000), datagrams], &[]);
     assert!(all_in(&numbers, 600..1024), "{numbers:?}");
 }
 
 #[test]
-fn flows_from_outside_never_push_out_those_between_containers() {
+fn external_flows_never_evict_container_flows() {
     for inside in [100, 500, 900, 1024] {
         let containers = as_kind(flows(0..inside, |_| v4(1), |_| 80_000), FLOW_VIP, TCP);
         let candidates = [containers, flows(inside..1024, v4, |_| 0)];
@@ -108,7 +108,7 @@ fn flows_from_outside_never_push_out_those_between_containers() {
 }
 
 #[test]
-fn containers_get_room_from_outside_or_from_each_other() {
+fn container_flows_evict_external_or_container_flows() {
     for (inside, giving) in [(100, 100..1024), (900, 0..900)] {
         let containers = as_kind(flows(0..inside, |_| v4(1), |_| 5), FLOW_VIP, TCP);
         let candidates = [containers, flows(inside..1024, v4, |_| 500)];

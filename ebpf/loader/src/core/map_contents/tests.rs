@@ -117,7 +117,7 @@ fn each_family_has_its_records_and_one_mac_address() {
 }
 
 #[test]
-fn a_floating_ip_stays_the_swarms_on_its_holder() {
+fn floating_ip_stays_a_swarm_address_on_active_node() {
     let all = Tables {
         uplinks: vec![UplinkEntry {
             ifindex: 2,
@@ -150,7 +150,7 @@ fn a_floating_ip_stays_the_swarms_on_its_holder() {
 }
 
 #[test]
-fn nothing_is_sent_into_an_unknown_network_nor_taken_in_clear_text() {
+fn unknown_network_allows_no_sends_and_no_cleartext() {
     let mut unknown = tables(vec![ip(3)]);
     unknown.networks.clear();
     let contents = build_contents(&unknown, &BTreeMap::new());

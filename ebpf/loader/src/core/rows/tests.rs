@@ -63,7 +63,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn removing_a_task_moves_nobody_else(hashes in proptest::collection::vec(any::<u64>(), 2..30), seed: u64, at: usize) {
+    fn removing_a_task_moves_no_other_task(hashes in proptest::collection::vec(any::<u64>(), 2..30), seed: u64, at: usize) {
         let before = candidates(&hashes, 3);
         let mut after = before.clone();
         let gone = after.remove(at % before.len()).task_hash;
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn a_draining_task_is_never_first_and_moves_nobody(hashes in proptest::collection::vec(any::<u64>(), 4..30), seed: u64, at: usize) {
+    fn draining_task_is_never_first_and_moves_no_other_task(hashes in proptest::collection::vec(any::<u64>(), 4..30), seed: u64, at: usize) {
         let before = candidates(&hashes, 3);
         prop_assume!(before.len() >= 4);
         let mut after = before.clone();
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn order_of_input_and_other_seeds(hashes in proptest::collection::vec(any::<u64>(), 3..10)) {
+    fn rows_depend_on_seed_but_not_input_order(hashes in proptest::collection::vec(any::<u64>(), 3..10)) {
         let list = candidates(&hashes, 3);
         prop_assume!(list.len() >= 3);
         prop_assert_eq!(build(1, 8, &list), build(1, 8, &list));

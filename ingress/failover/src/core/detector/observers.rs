@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_small_swarm_everybody_observes_everybody() {
+    fn small_swarm_is_a_full_mesh() {
         let nodes: BTreeSet<u32> = (1..=16).collect();
         for (node, observers) in observers(&nodes) {
             let others: BTreeSet<u32> = nodes.iter().copied().filter(|other| *other != node).collect();
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_large_one_the_work_is_spread_and_a_leaving_node_changes_little() {
+    fn large_swarm_assignment_is_balanced_and_stable() {
         let nodes: BTreeSet<u32> = (1..=100).collect();
         let before = observers(&nodes);
         let mut work: BTreeMap<u32, usize> = BTreeMap::new();

@@ -15,7 +15,7 @@ fn detector(index: u32, boot: u64, peer: u32) -> FailureDetector {
 }
 
 #[test]
-fn the_round_trip_is_without_the_wait_at_the_other_end() {
+fn rtt_excludes_peer_hold_time() {
     let mut one = detector(1, 10, 2);
     let mut other = detector(2, 20, 1);
     let probe = one.envelope(2, ms(0)).unwrap();
@@ -26,7 +26,7 @@ fn the_round_trip_is_without_the_wait_at_the_other_end() {
 }
 
 #[test]
-fn a_recorded_datagram_neither_proves_nor_displaces() {
+fn replayed_datagram_is_ignored() {
     let mut one = detector(1, 10, 2);
     let mut other = detector(2, 20, 1);
     let first = one.envelope(2, ms(0)).unwrap();
@@ -57,8 +57,8 @@ fn a_recorded_datagram_neither_proves_nor_displaces() {
 
 proptest! {
     #[test]
-    fn whatever_is_said_a_node_never_marks_itself_or_a_stranger(
-        said in proptest::collection::vec(
+    fn tracks_only_configured_peers_for_any_input(
+        messages in proptest::collection::vec(
             (0u32..6, 0u64..3, 0u64..20, 0u64..3, 0u64..20, proptest::collection::vec(0u32..6, 0..6), 0u64..900),
             0..60,
         ),
@@ -67,7 +67,7 @@ proptest! {
         let peers = BTreeSet::from([1, 2, 3, 4]);
         detector.set_peers(&peers, Duration::ZERO);
         let mut now = Duration::ZERO;
-        for (sender, boot, sequence, ack_boot, ack_sequence, suspected, wait) in said {
+        for (sender, boot, sequence, ack_boot, ack_sequence, suspected, wait) in messages {
             now += ms(wait);
             let receiver = 1;
             let hold_us = u32::MAX;

@@ -52,13 +52,13 @@ mod tests {
     }
 
     #[test]
-    fn a_regular_peer_is_missed_soon() {
+    fn regular_peer_gets_short_timeout() {
         assert_eq!(learned([100; 50]), MIN_TIMEOUT);
         assert_eq!(learned((0..50).map(|n| 98 + n % 5)), MIN_TIMEOUT);
     }
 
     #[test]
-    fn an_irregular_one_is_given_time_and_calms_down_again() {
+    fn timeout_grows_with_jitter_and_recovers() {
         let uneven = || (0..50).map(|n| if n % 2 == 0 { 20 } else { 180 });
         assert!(learned(uneven()) > Duration::from_millis(650));
         assert_eq!(learned([300, 20, 500, 10, 400, 30]), MAX_TIMEOUT);

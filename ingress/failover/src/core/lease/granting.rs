@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_taker_gives_back_is_bound_as_long_as_the_holders_view_lasts() {
+    fn grant_released_by_transferee_returns_to_previous_holder() {
         for claims in [false, true] {
             let mut observer = handed_over();
             if claims {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_holder_gives_up_is_free_unless_the_taker_has_it() {
+    fn release_frees_grant_unless_transferee_claimed_it() {
         let mut observer = handed_over();
         observer.release(1, 7, ms(1120));
         assert_eq!(request_grant(&mut observer, 3, 1, 1130), Verdict::Granted);

@@ -152,7 +152,7 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn the_layout_does_not_move() {
+fn wire_format_is_stable() {
     let tenure = Tenure {
         term: 0x0a,
         since_unix_ms: 0x0b,
@@ -272,14 +272,14 @@ fn the_longest_lists_fit_one_datagram() {
 
 proptest! {
     #[test]
-    fn opens_what_it_sealed(message in any_message()) {
+    fn sealed_message_round_trips(message in any_message()) {
         let bytes = message.seal(&key(1));
         prop_assert!(bytes.len() <= MAX_LEN);
         prop_assert_eq!(Message::open(&key(1), &bytes), Some(message));
     }
 
     #[test]
-    fn another_key_or_a_changed_bit_opens_nothing(
+    fn rejects_wrong_key_or_flipped_bit(
         message in any_message(), at: prop::sample::Index, bit in 0u8..8,
     ) {
         let mut bytes = message.seal(&key(1));
@@ -290,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(body in vec(any::<u8>(), 0..1500), kind in 0u8..11, length in 0u16..80) {
+    fn arbitrary_input_never_panics(body in vec(any::<u8>(), 0..1500), kind in 0u8..11, length in 0u16..80) {
         prop_assert_eq!(Message::open(&key(1), &body), None);
         // With a valid tag too, and with a part that may be anything: a peer of another version may send it.
         let part = [&[kind][..], &length.to_be_bytes(), &body].concat();

@@ -84,20 +84,23 @@ impl Cluster {
         assert!(outcome.is_ok(), "node {index} never marked exactly {marked:?}");
     }
 
-    async fn until_answered(&mut self, index: u32, by: &[u32]) {
+    async fn until_alive(&mut self, index: u32, by: &[u32]) {
         let probe = self.probes.get_mut(&index).unwrap();
         let wait = probe.rtt.wait_for(|rtt| rtt.keys().eq(by));
         let outcome = tokio::time::timeout(TIMEOUT, wait).await;
-        assert!(outcome.is_ok(), "node {index} never heard exactly {by:?}");
+        assert!(
+            outcome.is_ok(),
+            "node {index} never had exactly these live peers: {by:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_stopped_probe_is_marked_and_a_new_one_at_its_address_clears_the_mark() {
+async fn stopped_probe_is_marked_until_restarted() {
     let key = [7; 32];
     let mut cluster = cluster(&[(1, key), (2, key), (3, key)]);
-    cluster.until_answered(1, &[2, 3]).await;
-    cluster.until_answered(2, &[1, 3]).await;
+    cluster.until_alive(1, &[2, 3]).await;
+    cluster.until_alive(2, &[1, 3]).await;
     let dead = cluster.probes.remove(&3).unwrap();
     let address = dead.local_addr();
     drop(dead);
@@ -113,15 +116,15 @@ async fn a_stopped_probe_is_marked_and_a_new_one_at_its_address_clears_the_mark(
     for index in 1..=3 {
         cluster.until(index, &[]).await;
     }
-    cluster.until_answered(3, &[1, 2]).await;
+    cluster.until_alive(3, &[1, 2]).await;
 }
 
 #[tokio::test]
-async fn a_node_with_another_key_is_not_heard() {
+async fn node_with_wrong_key_is_ignored() {
     let mut cluster = cluster(&[(1, [7; 32]), (2, [7; 32]), (3, [8; 32])]);
     cluster.until(1, &[3]).await;
     cluster.until(2, &[3]).await;
-    cluster.until_answered(1, &[2]).await;
+    cluster.until_alive(1, &[2]).await;
     // The node receives from no peer at all, so it marks none.
     assert!(cluster.probes[&3].alive.borrow().values().all(|alive| *alive));
 }
@@ -130,10 +133,10 @@ async fn a_node_with_another_key_is_not_heard() {
 async fn a_peer_that_is_removed_is_forgotten() {
     let key = [7; 32];
     let mut cluster = cluster(&[(1, key), (2, key), (3, key)]);
-    cluster.until_answered(1, &[2, 3]).await;
+    cluster.until_alive(1, &[2, 3]).await;
     cluster.reconfigure(|watched| watched.peers.retain(|peer| peer.index != 3));
     cluster.until(1, &[]).await;
-    cluster.until_answered(1, &[2]).await;
+    cluster.until_alive(1, &[2]).await;
 }
 
 #[tokio::test]
@@ -141,7 +144,7 @@ async fn keys_change_while_probes_run() {
     let old = [7; 32];
     let new = [8; 32];
     let mut cluster = cluster(&[(1, old), (2, old), (3, old)]);
-    cluster.until_answered(1, &[2, 3]).await;
+    cluster.until_alive(1, &[2, 3]).await;
     for keys in [vec![old, new], vec![new, old], vec![new]] {
         let keys = Keys::new(keys);
         cluster.reconfigure(|watched| watched.keys = keys.clone());
@@ -151,7 +154,7 @@ async fn keys_change_while_probes_run() {
     let address = dead.local_addr();
     drop(dead);
     cluster.until(1, &[3]).await;
-    let told = watch::channel(Arc::new(ProbeSpec {
+    let spec_channel = watch::channel(Arc::new(ProbeSpec {
         keys: Keys::new([new]),
         ..ProbeSpec::clone(&cluster.watched[&3].borrow())
     }));
@@ -159,8 +162,8 @@ async fn keys_change_while_probes_run() {
         bind: address,
         ..config(3)
     };
-    let probe = start(again, told.1, Box::new(NoopSink)).unwrap();
+    let probe = start(again, spec_channel.1, Box::new(NoopSink)).unwrap();
     cluster.probes.insert(3, probe);
     cluster.until(1, &[]).await;
-    cluster.until_answered(3, &[1, 2]).await;
+    cluster.until_alive(3, &[1, 2]).await;
 }

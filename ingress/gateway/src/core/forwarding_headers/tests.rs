@@ -47,7 +47,7 @@ fn spoofed_header_name() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn nothing_that_a_client_claims_is_left(claims in prop::collection::vec(spoofed_header_name(), 0..8), named in any::<bool>()) {
+    fn strips_forwarding_headers_of_untrusted_client(claims in prop::collection::vec(spoofed_header_name(), 0..8), named in any::<bool>()) {
         let mut headers: Vec<(&str, &str)> = claims.iter().map(|name| (&name[..], "203.0.113.9")).collect();
         let all = claims.join(", ");
         if named {
@@ -63,7 +63,7 @@ proptest! {
 }
 
 #[test]
-fn a_trusted_proxy_is_continued_but_not_its_underscores() {
+fn keeps_trusted_proxy_headers_except_underscore_variants() {
     let mut request = request(&[
         ("X-Forwarded-For", "203.0.113.9"),
         ("X-Forwarded-For", "198.51.100.2"),
@@ -82,7 +82,7 @@ fn a_trusted_proxy_is_continued_but_not_its_underscores() {
 }
 
 #[test]
-fn the_port_is_the_one_that_the_client_asked() {
+fn forwarded_port_is_the_requested_port() {
     for (host, port) in [
         ("a.test", "80"),
         ("a.test:8080", "8080"),
@@ -97,7 +97,7 @@ fn the_port_is_the_one_that_the_client_asked() {
 }
 
 #[test]
-fn what_connection_names_ends_here_but_not_what_frames_the_request() {
+fn strips_hop_by_hop_but_keeps_framing_headers() {
     let named = "close, X-Mine, Content-Length, Transfer-Encoding, Host, X-Forwarded-For";
     let mut request = request(&[
         ("X-Forwarded-For", "203.0.113.9"),
@@ -123,7 +123,7 @@ fn the_client_is_the_last_hop_that_is_not_trusted() {
     assert_eq!(
         client("192.0.2.1", "203.0.113.9"),
         "192.0.2.1",
-        "nobody believes this one"
+        "this proxy is not trusted"
     );
     assert_eq!(client("10.0.0.1", "203.0.113.9"), "203.0.113.9");
     assert_eq!(
@@ -135,7 +135,7 @@ fn the_client_is_the_last_hop_that_is_not_trusted() {
 }
 
 #[test]
-fn answers_lose_what_was_for_the_gateway() {
+fn strips_hop_by_hop_headers_from_responses() {
     let mut response = ResponseHeader::build(200, None).unwrap();
     for (name, value) in [
         ("Connection", "close, X-Mine"),

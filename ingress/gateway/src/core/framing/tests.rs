@@ -11,7 +11,7 @@ fn request(target: &str, host: &str) -> RequestHeader {
 }
 
 #[test]
-fn targets_become_paths() {
+fn targets_are_normalized_to_paths() {
     for (target, path, host) in [
         ("/a?b", "/a?b", "a.test"),
         ("*", "*", "a.test"),
@@ -31,7 +31,7 @@ fn targets_become_paths() {
 }
 
 #[test]
-fn hosts_are_compared_in_one_spelling() {
+fn hosts_are_normalized() {
     for (written, name) in [
         ("a.test", "a.test"),
         ("A.Test:8080", "a.test"),
@@ -45,7 +45,7 @@ fn hosts_are_compared_in_one_spelling() {
 }
 
 #[test]
-fn a_length_beside_chunks_is_found_although_pingora_drops_it() {
+fn detects_content_length_with_chunked_encoding() {
     let mut request = request("/", "a.test");
     request.insert_header("Transfer-Encoding", "chunked").unwrap();
     let raw = |line: &str| {

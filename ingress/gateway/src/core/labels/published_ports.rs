@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_published_port_lacks_is_named() {
+    fn reports_features_that_published_ports_lack() {
         let found = suggestions(&[
             "tcp.routers.db.rule=HostSNI(`db.example.com`)",
             "tcp.routers.db.middlewares=office",

@@ -158,7 +158,7 @@ fn tls_options(options: &Options<'_>) -> Option<String> {
         .text("tls.options")
         .filter(|name| !matches!(lookup_key(name).as_str(), "" | "default"))?;
     Some(format!(
-        "`tls.options={name}` could ask for client certificates, which are not supported; remove it if it does not"
+        "`tls.options={name}` could require client certificates, which are not supported; remove it if it does not"
     ))
 }
 

@@ -10,21 +10,21 @@ fn read_lines(lines: &[&str]) -> ParsedLabels {
 }
 
 /// Grade, label and text of each problem.
-fn problems(asked: &ParsedLabels) -> Vec<String> {
+fn problems(parsed: &ParsedLabels) -> Vec<String> {
     let line = |problem: &Problem| format!("{:?} {}: {}", problem.grade, problem.label, problem.text);
-    asked.problems.iter().map(line).collect()
+    parsed.problems.iter().map(line).collect()
 }
 
 /// A misspelt `middlewares` must not open a route without its password.
 #[test]
 fn an_unknown_label_closes_its_router() {
-    let asked = read_lines(&[
+    let parsed = read_lines(&[
         "traefik.enable=true",
         "traefik.http.routers.a.midlewares=auth",
         "traefik.http.routers.b.rule=Host(`b.example.com`)",
         "traefik.http.services.a.loadbalancer.server.port=80",
     ]);
-    let refused = asked
+    let refused = parsed
         .routers
         .iter()
         .map(|router| (&*router.name, router.refused.as_deref()));
@@ -37,39 +37,39 @@ fn an_unknown_label_closes_its_router() {
 
 #[test]
 fn one_label_is_enough_for_a_route() {
-    let asked = read_lines(&["skep.http.port=80"]);
-    assert_eq!(asked.exposure, Exposure::Yes);
-    assert_eq!((asked.routers.len(), asked.targets.len()), (1, 1));
-    let router = &asked.routers[0];
+    let parsed = read_lines(&["skep.http.port=80"]);
+    assert_eq!(parsed.exposure, Exposure::Yes);
+    assert_eq!((parsed.routers.len(), parsed.targets.len()), (1, 1));
+    let router = &parsed.routers[0];
     assert_eq!(
         (router.name.as_str(), router.text.as_str()),
         ("shop-web", "Host(`shop-web`)")
     );
     assert_eq!(router.service, ServiceRef::Named("shop-web".to_string()));
-    assert_eq!(asked.targets[0].port, Ok(80));
-    assert!(asked.problems.is_empty());
+    assert_eq!(parsed.targets[0].port, Ok(80));
+    assert!(parsed.problems.is_empty());
 }
 
 #[test]
-fn both_spellings_mean_the_same_and_ours_counts() {
-    let asked = read_lines(&[
+fn skep_labels_equal_and_override_traefik_labels() {
+    let parsed = read_lines(&[
         "skep.http.routers.web.rule=Host(`new`)",
         "traefik.http.routers.Web.rule=Host(`old`)",
         "TRAEFIK.HTTP.Routers.web.entryPoints=https, http",
         "skep.http.services.web.loadbalancer.server.port=8080",
         "traefik.http.routers.web.priority=-3",
     ]);
-    let router = &asked.routers[0];
+    let router = &parsed.routers[0];
     assert_eq!((router.text.as_str(), router.priority), ("Host(`new`)", -3));
     assert_eq!(router.entry_points, ["https", "http"]);
     assert_eq!(
-        problems(&asked),
+        problems(&parsed),
         ["Warning traefik.http.routers.Web.rule: is written twice; the value of `skep.` counts"]
     );
 }
 
 #[test]
-fn nobody_is_exposed_who_did_not_ask() {
+fn exposure_is_opt_in() {
     let exposure = |lines: &[&str]| read_lines(lines).exposure;
     let rule = "traefik.http.routers.a.rule=Host(`a`)";
     assert_eq!(exposure(&[]), Exposure::No);
@@ -89,13 +89,13 @@ fn nobody_is_exposed_who_did_not_ask() {
     assert_eq!(exposure(&["skep.http.middlewares.a.compress=true"]), Exposure::No);
     assert!(
         problems(&read_lines(&["traefik.enable=false", "traefik.http.rooters.a=b"])).is_empty(),
-        "nobody asked"
+        "the service did not opt in"
     );
 }
 
 #[test]
-fn unknown_and_unsupported_labels_are_named() {
-    let asked = read_lines(&[
+fn unknown_and_unsupported_labels_are_reported() {
+    let parsed = read_lines(&[
         "traefik.enable=true",
         "traefik.http.routers.a.entrypoint=web",
         "traefik.http.routers.a.tls.options=mtls@file",
@@ -105,38 +105,43 @@ fn unknown_and_unsupported_labels_are_named() {
         "traefik.what.ever=1",
     ]);
     assert_eq!(
-        problems(&asked),
+        problems(&parsed),
         [
             "Error traefik.http.routers.a.entrypoint: there is no such label; is it `traefik.http.routers.a.entrypoints`?",
-            "Note traefik.http.routers.a.tls.options: `default` is fine. Other options could ask for client certificates, so the route is closed",
+            "Note traefik.http.routers.a.tls.options: `default` is fine. Other options could require client certificates, so the route is closed",
             "Note traefik.http.services.a.loadbalancer.healthcheck.path: Ignored: the health check of the service decides",
             "Error traefik.tcp.routers.db.rule: is not supported. Publish the port instead",
             "Error traefik.what.ever: there is no such label",
             "Warning traefik.tcp.routers.db.rule: a published port replaces this router. Its first number is the port of Traefik's entry point",
         ]
     );
-    assert!(asked.routers[0].refused.is_some());
-    assert!(asked.problems.iter().all(|problem| problem.service == "shop_web"));
+    assert!(parsed.routers[0].refused.is_some());
+    assert!(
+        parsed
+            .problems
+            .iter()
+            .all(|problem| problem.service == "shop_web")
+    );
 }
 
 #[test]
-fn rules_of_v2_are_shown_as_those_of_v3() {
-    let asked = read_lines(&[
+fn suggests_v3_syntax_for_v2_rules() {
+    let parsed = read_lines(&[
         "traefik.enable=true",
         "traefik.http.routers.a.rule=Host(`a.com`, `b.com`)",
     ]);
     assert_eq!(
-        asked.problems[0].instead,
+        parsed.problems[0].instead,
         ["traefik.http.routers.a.rule=Host(`a.com`) || Host(`b.com`)"]
     );
     assert_eq!(
-        asked.routers[0].priority, 22,
+        parsed.routers[0].priority, 22,
         "the length of what is written counts"
     );
 }
 
 #[test]
-fn tls_has_its_names() {
+fn parses_tls_domains() {
     let tls = |lines: &[&str]| {
         read_lines(&[&["traefik.enable=true"], lines].concat()).routers[0]
             .tls
@@ -170,7 +175,7 @@ fn tls_has_its_names() {
 }
 
 #[test]
-fn services_say_how_their_tasks_are_spoken_to() {
+fn parses_load_balancer_options() {
     let target = |lines: &[&str]| {
         let lines: Vec<String> = lines
             .iter()
@@ -233,8 +238,8 @@ fn services_say_how_their_tasks_are_spoken_to() {
 }
 
 #[test]
-fn labels_of_v1_are_shown_as_those_of_today() {
-    let asked = read_lines(&[
+fn suggests_current_labels_for_v1_labels() {
+    let parsed = read_lines(&[
         "traefik.enable=true",
         "traefik.port=8080",
         "traefik.frontend.rule=Host:a.com,www.a.com;PathPrefixStrip:/shop",
@@ -242,8 +247,8 @@ fn labels_of_v1_are_shown_as_those_of_today() {
         "traefik.frontend.auth.basic.users=ops:$apr1$x",
         "traefik.docker.network=web",
     ]);
-    assert!(asked.routers.is_empty());
-    let problem = asked
+    assert!(parsed.routers.is_empty());
+    let problem = parsed
         .problems
         .iter()
         .find(|problem| problem.grade == Severity::Error)
@@ -262,29 +267,29 @@ fn labels_of_v1_are_shown_as_those_of_today() {
         ]
     );
     // What is shown works.
-    let today: Vec<&str> = problem
+    let suggested: Vec<&str> = problem
         .instead
         .iter()
         .map(String::as_str)
         .filter(|line| !line.contains("apr1"))
         .collect();
     assert!(
-        read_lines(&today).problems.is_empty(),
+        read_lines(&suggested).problems.is_empty(),
         "{:?}",
-        read_lines(&today).problems
+        read_lines(&suggested).problems
     );
 }
 
 #[test]
-fn routes_of_v1_can_have_names() {
-    let asked = read_lines(&[
+fn translates_v1_segments() {
+    let parsed = read_lines(&[
         "traefik.admin.frontend.rule=Host:admin.a.com",
         "traefik.admin.port=81",
         "traefik.web.frontend.rule=Host:a.com",
         "traefik.port=80",
     ]);
-    assert_eq!(asked.exposure, Exposure::Misconfigured);
-    let lines = &asked.problems[0].instead;
+    assert_eq!(parsed.exposure, Exposure::Misconfigured);
+    let lines = &parsed.problems[0].instead;
     for line in [
         "traefik.http.routers.shop-web-admin.rule=Host(`admin.a.com`)",
         "traefik.http.services.shop-web-admin.loadbalancer.server.port=81",
@@ -328,7 +333,7 @@ fn every_supported_label_has_an_effect() {
         let line = format!("traefik.{key}={}", label.example);
         lines.push(&line);
         let after = read_lines(&lines);
-        let text = |asked: &ParsedLabels| format!("{:?} {:?}", asked.routers, asked.targets);
+        let text = |parsed: &ParsedLabels| format!("{:?} {:?}", parsed.routers, parsed.targets);
         assert_ne!(text(&before), text(&after), "{line}");
     }
 }

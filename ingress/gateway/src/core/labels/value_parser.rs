@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn parses_go_durations() {
         let millis = |text| duration(text).map(|duration| duration.as_millis()).ok();
         assert_eq!(millis("10"), Some(10_000));
         assert_eq!(millis("1m30s"), Some(90_000));

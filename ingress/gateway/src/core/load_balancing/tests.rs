@@ -7,7 +7,7 @@ use super::*;
 
 proptest! {
     #[test]
-    fn who_can_work_gets_the_request(loads in prop::collection::vec(prop::option::of(0..9_u32), 0..9), random: u64) {
+    fn chooses_only_available_tasks(loads in prop::collection::vec(prop::option::of(0..9_u32), 0..9), random: u64) {
         let chosen = choose(loads.len(), random, |index| loads[index]);
         prop_assert_eq!(chosen.is_some(), !loads.is_empty());
         if loads.iter().any(Option::is_some) {
@@ -16,7 +16,7 @@ proptest! {
     }
 
     #[test]
-    fn of_two_the_one_with_less_to_do(one in 0..9_u32, other in 0..9_u32, random: u64) {
+    fn chooses_less_loaded_of_two_tasks(one in 0..9_u32, other in 0..9_u32, random: u64) {
         prop_assume!(one != other);
         let loads = [one, other];
         prop_assert_eq!(loads[choose(2, random, |index| Some(loads[index])).unwrap()], one.min(other));
@@ -24,7 +24,7 @@ proptest! {
 }
 
 #[test]
-fn all_are_chosen_at_times() {
+fn every_task_is_eventually_chosen() {
     let mut seen = [0; 5];
     for random in 0..1000_u64 {
         // The constant spreads the numbers over all bits.

@@ -6,7 +6,7 @@ use super::*;
 use crate::core::test_util::{chain, forward, get, headers, reply};
 
 #[test]
-fn the_first_one_has_the_last_word() {
+fn first_middleware_edits_response_last() {
     let lines = [
         "a.headers.customresponseheaders.x=outer",
         "b.headers.customresponseheaders.x=inner",
@@ -19,7 +19,7 @@ fn the_first_one_has_the_last_word() {
 }
 
 #[test]
-fn replies_pass_the_middlewares_before_them() {
+fn replies_pass_through_earlier_middlewares() {
     let lines = [
         "sts.headers.stsseconds=60",
         "auth.basicauth.users=a:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=",
@@ -39,7 +39,7 @@ fn replies_pass_the_middlewares_before_them() {
 }
 
 #[test]
-fn a_closed_chain_lets_nobody_pass() {
+fn closed_chain_rejects_all_requests() {
     let closed = Chain::closed();
     assert!(closed.restricts_access());
     assert_eq!(

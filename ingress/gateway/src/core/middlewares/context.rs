@@ -191,7 +191,7 @@ impl RequestContext<'_> {
         }
     }
 
-    /// The URL that the client asked for, with the current path.
+    /// The URL that the client requested, with the current path.
     pub fn url(&self) -> String {
         let scheme = if self.request.is_tls { "https" } else { "http" };
         format!("{scheme}://{}{}", self.request.authority(), self.path_and_query())

@@ -138,7 +138,7 @@ impl Middleware for ForwardAuth {
         Some(Ok(BoundMiddleware {
             resolved_to: host.map(|host| host.meant.clone()).unwrap_or_default(),
             warning: is_unknown_name.then(|| {
-                format!("no service has the name `{name}`, so the gateway looks for it outside of the swarm")
+                format!("no service has the name `{name}`, so the gateway resolves it outside of the swarm")
             }),
             middleware: Arc::new(ForwardAuth {
                 host: host.cloned().map(Arc::new),

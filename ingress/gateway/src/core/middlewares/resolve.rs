@@ -16,7 +16,7 @@ use crate::core::labels::lookup_key;
 /// Max middlewares per router, and max nesting depth of chains.
 const MAX_MIDDLEWARES: usize = 100;
 
-/// The result of a look-up: the positions of the middlewares in the registry, with all chains expanded, or an
+/// The result of a lookup: the positions of the middlewares in the registry, with all chains expanded, or an
 /// error message for users.
 type Resolved = Result<Vec<usize>, String>;
 

@@ -12,10 +12,10 @@ use crate::core::test_util::{chain, forward, get, headers, reply};
 /// The path that the service gets, or the status that the client gets.
 fn path(lines: &[&str], path: &str) -> String {
     let chain = chain(&["a"], lines, &[]).unwrap();
-    let trial = get(&format!("http://localhost{path}"));
+    let test_request = get(&format!("http://localhost{path}"));
     match chain
         .start()
-        .next(&trial.request(), crate::core::test_util::moment(0))
+        .next(&test_request.request(), crate::core::test_util::uptime(0))
     {
         crate::core::middleware_chain::Step::Forward(changes) => changes
             .path_and_query
@@ -110,10 +110,13 @@ fn paths_are_replaced() {
 }
 
 #[test]
-fn services_learn_the_client_s_path() {
+fn original_path_is_forwarded() {
     let lines = ["a.stripprefix.prefixes=/api", "b.replacepath.path=/x"];
-    let trial = get("http://localhost/api/a%2Fb");
-    let changes = forward(&mut chain(&["a", "b"], &lines, &[]).unwrap().start(), &trial);
+    let test_request = get("http://localhost/api/a%2Fb");
+    let changes = forward(
+        &mut chain(&["a", "b"], &lines, &[]).unwrap().start(),
+        &test_request,
+    );
     assert_eq!(
         headers(&Default::default(), &changes.headers),
         ["x-forwarded-prefix: /api", "x-replaced-path: /a%2Fb"]
@@ -121,11 +124,11 @@ fn services_learn_the_client_s_path() {
 }
 
 /// The address that the client is sent to, with the status.
-fn redirect(lines: &[&str], trial: &TestRequest) -> Option<(u16, String)> {
+fn redirect(lines: &[&str], test_request: &TestRequest) -> Option<(u16, String)> {
     let step = chain(&["a"], lines, &[])
         .unwrap()
         .start()
-        .next(&trial.request(), crate::core::test_util::moment(0));
+        .next(&test_request.request(), crate::core::test_util::uptime(0));
     let crate::core::middleware_chain::Step::Reply(reply) = step else {
         return None;
     };
@@ -173,15 +176,15 @@ fn schemes_are_redirected() {
 }
 
 #[test]
-fn a_redirect_knows_the_gateway_s_port_and_the_proxy_in_front() {
+fn redirect_respects_gateway_port_and_upstream_proxy() {
     let lines = ["a.redirectscheme.scheme=https"];
     let settings = [
         "skep.gateway.https-port=8443",
         "skep.gateway.trusted-ips=10.0.0.1",
     ];
     let chain = chain(&["a"], &lines, &settings).unwrap();
-    let trial = get("http://foo/x").header("x-forwarded-proto", "https");
-    let reply = reply(&mut chain.start(), &trial);
+    let test_request = get("http://foo/x").header("x-forwarded-proto", "https");
+    let reply = reply(&mut chain.start(), &test_request);
     assert!(
         reply
             .headers
@@ -189,11 +192,11 @@ fn a_redirect_knows_the_gateway_s_port_and_the_proxy_in_front() {
             .any(|(_, value)| value == "https://foo:8443/x"),
         "{reply:?}"
     );
-    forward(&mut chain.start(), &trial.from("10.0.0.1"));
+    forward(&mut chain.start(), &test_request.from("10.0.0.1"));
 }
 
 #[test]
-fn addresses_are_redirected_by_pattern() {
+fn urls_are_redirected_by_regex() {
     let www = ("(https?)://[^/:]+(:[0-9]+)?/(.*)", "$1://example.com$2/$3");
     let cases = [
         (
@@ -277,7 +280,7 @@ fn every_supported_option_has_an_effect() {
 }
 
 #[test]
-fn what_is_wrong_with_a_middleware_is_said() {
+fn reports_invalid_middlewares() {
     let cases: [(&[&str], &str); 9] = [
         (&["a.basicauth.realm=x"], "`basicauth.users` is missing"),
         (
@@ -317,7 +320,7 @@ fn what_is_wrong_with_a_middleware_is_said() {
 }
 
 #[test]
-fn lists_of_middlewares_are_one_after_the_other() {
+fn chains_expand_in_order() {
     let lines = [
         "a.chain.middlewares=b,c",
         "b.addprefix.prefix=/b",
@@ -351,7 +354,7 @@ fn lists_of_middlewares_are_one_after_the_other() {
 }
 
 #[test]
-fn the_proxy_is_told_how_to_deliver() {
+fn middlewares_set_proxy_options() {
     let lines = [
         "a.compress=true",
         "b.buffering.maxrequestbodybytes=100",
@@ -381,10 +384,10 @@ fn the_proxy_is_told_how_to_deliver() {
 }
 
 #[test]
-fn a_broken_path_gets_no_further() {
-    let trial = get("http://a/x/..%2fadmin");
+fn invalid_path_is_rejected() {
+    let test_request = get("http://a/x/..%2fadmin");
     assert_eq!(
-        reply(&mut chain(&[], &[], &[]).unwrap().start(), &trial).status,
+        reply(&mut chain(&[], &[], &[]).unwrap().start(), &test_request).status,
         StatusCode::BAD_REQUEST
     );
     let changes = forward(

@@ -89,7 +89,7 @@ fn huffman_code_is_decoded() {
 
 proptest! {
     #[test]
-    fn frames_stay_frames(
+    fn rewriting_preserves_frame_boundaries(
         flags: u8,
         payload in prop::collection::vec(prop_oneof![any::<u8>(), 0..6_u8, Just(b'<')], 0..40),
         size in 1..50_usize,

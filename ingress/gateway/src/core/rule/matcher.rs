@@ -206,7 +206,7 @@ fn host(text: &str) -> Result<Matcher, String> {
         Some(parent) if !parent.contains('*') => Ok(Matcher::HostWildcard(parent.to_string())),
         None if !name.contains('*') => Ok(Matcher::Host(name.to_string())),
         _ => Err(format!(
-            "`{text}`: `*` can stand only for the whole first part of a name, as in *.example.com"
+            "`{text}`: `*` can replace only the entire first label of a name, as in *.example.com"
         )),
     }
 }

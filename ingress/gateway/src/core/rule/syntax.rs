@@ -332,19 +332,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(expression in expressions()) {
+        fn expressions_round_trip(expression in expressions()) {
             let text = expression.to_string();
             prop_assert_eq!(parse(&text), Ok(expression), "{}", text);
         }
 
         #[test]
-        fn any_text_gets_an_answer(text in "(Host|[()!&|,`\" \\\\]|\\PC){0,20}") {
+        fn parser_never_panics(text in "(Host|[()!&|,`\" \\\\]|\\PC){0,20}") {
             drop(parse(&text));
         }
     }
 
     #[test]
-    fn errors_say_what_is_wrong_and_where() {
+    fn errors_include_cause_and_position() {
         let cases = [
             (
                 "",

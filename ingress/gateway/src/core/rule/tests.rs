@@ -47,7 +47,7 @@ fn get(text: &str, url: &str) -> bool {
 }
 
 #[test]
-fn rules_take_what_they_take_in_traefik() {
+fn rules_match_as_in_traefik() {
     let cases: &[(&str, &[&str], &[&str])] = &[
         ("Host(`127.0.0.1`)", &["http://127.0.0.1/foo"], &[]),
         (
@@ -150,19 +150,19 @@ fn rules_take_what_they_take_in_traefik() {
             &["http://a.com?q=d"],
         ),
     ];
-    for (rule, taken, left) in cases {
-        for url in *taken {
-            assert!(get(rule, url), "{rule} should take {url}");
+    for (rule, matching, non_matching) in cases {
+        for url in *matching {
+            assert!(get(rule, url), "{rule} should match {url}");
         }
-        for url in *left {
-            assert!(!get(rule, url), "{rule} should not take {url}");
+        for url in *non_matching {
+            assert!(!get(rule, url), "{rule} should not match {url}");
         }
     }
 }
 
 #[test]
 fn methods_headers_and_addresses_are_compared() {
-    let takes = |rule: &str, method, headers: &[_], client| {
+    let is_match = |rule: &str, method, headers: &[_], client| {
         check(
             &read(rule),
             method,
@@ -172,36 +172,41 @@ fn methods_headers_and_addresses_are_compared() {
             MatchMode::Open,
         )
     };
-    assert!(takes("Method(`get`)", "GET", &[], "::1"));
-    assert!(!takes("Method(`GET`)", "POST", &[], "::1"));
+    assert!(is_match("Method(`get`)", "GET", &[], "::1"));
+    assert!(!is_match("Method(`GET`)", "POST", &[], "::1"));
     let proto = [("x-forwarded-proto", "http"), ("X-Forwarded-Proto", "https")];
-    assert!(takes(
+    assert!(is_match(
         "Header(`X-Forwarded-Proto`, `https`)",
         "GET",
         &proto,
         "::1"
     ));
-    assert!(!takes(
+    assert!(!is_match(
         "Header(`X-Forwarded-Proto`, `HTTPS`)",
         "GET",
         &proto,
         "::1"
     ));
-    assert!(takes(
+    assert!(is_match(
         "HeaderRegexp(`x-forwarded-proto`, `^https$`)",
         "GET",
         &proto,
         "::1"
     ));
-    assert!(takes("ClientIP(`192.168.1.0/24`)", "GET", &[], "192.168.1.100"));
-    assert!(takes(
+    assert!(is_match(
+        "ClientIP(`192.168.1.0/24`)",
+        "GET",
+        &[],
+        "192.168.1.100"
+    ));
+    assert!(is_match(
         "ClientIP(`192.168.1.0/24`)",
         "GET",
         &[],
         "::ffff:192.168.1.100"
     ));
-    assert!(!takes("ClientIP(`192.168.1.0/24`)", "GET", &[], "192.168.2.1"));
-    assert!(takes("ClientIP(`::1`)", "GET", &[], "::1"));
+    assert!(!is_match("ClientIP(`192.168.1.0/24`)", "GET", &[], "192.168.2.1"));
+    assert!(is_match("ClientIP(`::1`)", "GET", &[], "::1"));
 }
 
 #[test]
@@ -232,7 +237,7 @@ fn wrong_values_are_refused() {
 }
 
 #[test]
-fn the_hosts_of_a_rule_are_known() {
+fn extracts_hosts_from_rule() {
     let keys = |text: &str| {
         read(text)
             .hosts()
@@ -267,7 +272,7 @@ fn the_hosts_of_a_rule_are_known() {
 
 /// See [`crate::core::path`] for what Traefik does.
 #[test]
-fn a_guarded_rule_takes_every_spelling_of_its_path() {
+fn guarded_rule_matches_every_path_variant() {
     let rule = read("PathPrefix(`/Admin`)");
     for path in [
         "/Admin/x",

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_of_v2_become_those_of_v3() {
+    fn translates_v2_rules_to_v3() {
         let cases = [
             ("Host(`a.com`, `b.com`)", "Host(`a.com`) || Host(`b.com`)"),
             (

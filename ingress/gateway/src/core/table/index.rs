@@ -1,4 +1,4 @@
-//! Finds routes by host, so that a look-up among 5,000 routers is as fast as among ten.
+//! Finds routes by host, so that a lookup among 5,000 routers is as fast as among ten.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -64,7 +64,7 @@ type Definitions<'a> = Vec<(RoutedService<'a>, &'a TargetSpec)>;
 impl<'a> Targets<'a> {
     /// Collects and merges the targets of all services. `former` looks up a target of the previous table by
     /// key, so that unchanged targets are reused.
-    pub fn new(served: &[RoutedService<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
+    pub fn new(served: &[RoutedService<'a>], previous: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
         for routed in served {
             for spec in &routed.config.targets {
@@ -85,7 +85,7 @@ impl<'a> Targets<'a> {
                     name.clone()
                 };
                 let mut merged = merge(&definitions);
-                if let Some(same) = former(&key).filter(|former| *former == merged.target) {
+                if let Some(same) = previous(&key).filter(|previous| *previous == merged.target) {
                     merged.target = same;
                 }
                 (

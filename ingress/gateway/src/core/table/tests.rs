@@ -36,15 +36,15 @@ fn state(table: &Table, router: &str) -> String {
 }
 
 /// Returns the status with which a router's middlewares respond, or 200.
-fn status(table: &Table, trial: &TestRequest) -> u16 {
-    let request = trial.request();
+fn status(table: &Table, test_request: &TestRequest) -> u16 {
+    let request = test_request.request();
     let RouteDecision::Router(router) = table.find(&request) else {
-        panic!("nobody takes {trial:?}");
+        panic!("nobody takes {test_request:?}");
     };
     match router
         .chain
         .start()
-        .next(&request, crate::core::test_util::moment(0))
+        .next(&request, crate::core::test_util::uptime(0))
     {
         crate::core::middleware_chain::Step::Reply(reply) => reply.status.as_u16(),
         crate::core::middleware_chain::Step::Forward(_) => 200,
@@ -55,7 +55,7 @@ fn status(table: &Table, trial: &TestRequest) -> u16 {
 /// `Test_addRoutePriority` in Traefik's `pkg/muxer/http/mux_test.go`.
 #[test]
 fn the_highest_priority_wins_and_then_the_longest_rule() {
-    let ways = |left: &[&str], right: &[&str]| {
+    let winners = |left: &[&str], right: &[&str]| {
         let with = |name: &str, lines: &[&str]| {
             let lines: Vec<String> = lines
                 .iter()
@@ -69,30 +69,30 @@ fn the_highest_priority_wins_and_then_the_longest_rule() {
         )
     };
     assert_eq!(
-        ways(
+        winners(
             &["rule=PathPrefix(`/my`)", "priority=10"],
             &["rule=PathPrefix(`/my`)", "priority=20"]
         ),
         "right"
     );
     assert_eq!(
-        ways(
+        winners(
             &["rule=PathPrefix(`/mypath`)", "priority=10"],
             &["rule=PathPrefix(`/my`)", "priority=20"]
         ),
         "right"
     );
     assert_eq!(
-        ways(&["rule=PathPrefix(`/mypath`)"], &["rule=PathPrefix(`/my`)"]),
+        winners(&["rule=PathPrefix(`/mypath`)"], &["rule=PathPrefix(`/my`)"]),
         "left"
     );
     assert_eq!(
-        ways(&["rule=Host(`a.com`)"], &["rule=HostRegexp(`^a[.]com$`)"]),
+        winners(&["rule=Host(`a.com`)"], &["rule=HostRegexp(`^a[.]com$`)"]),
         "right",
         "a long HostRegexp beats a short Host"
     );
     assert_eq!(
-        ways(&["rule=Host(`a.com`)", "priority=-1"], &["rule=PathPrefix(`/`)"]),
+        winners(&["rule=Host(`a.com`)", "priority=-1"], &["rule=PathPrefix(`/`)"]),
         "right"
     );
 }
@@ -150,7 +150,7 @@ fn a_service_without_tasks_keeps_its_route() {
 }
 
 #[test]
-fn a_service_without_a_port_is_closed_and_says_how_to_open_it() {
+fn service_without_port_is_closed_with_hint() {
     let table = table(&[], vec![service("a_b", &["traefik.enable=true"])]);
     assert_eq!(describe_route(&table, &get("http://a-b")), "closed a-b");
     let expected = "closed: its service has no port: write `traefik.http.services.a-b.loadbalancer.server.port=80`, or whichever it is";
@@ -158,7 +158,7 @@ fn a_service_without_a_port_is_closed_and_says_how_to_open_it() {
 }
 
 #[test]
-fn an_obstacle_is_told() {
+fn unreachable_service_is_reported() {
     let mut far = web("a", &["routers.a.rule=Host(`a.com`)"]);
     far.obstacle = "it is on no network that the gateway can join".to_string();
     assert_eq!(
@@ -168,7 +168,7 @@ fn an_obstacle_is_told() {
 }
 
 #[test]
-fn virtual_ips_are_used_if_asked_for() {
+fn uses_virtual_ip_if_configured() {
     let mut with_vip = web("a", &["routers.a.rule=Host(`a.com`)"]);
     with_vip.vip = Some([10, 0, 9, 9].into());
     let backend = |service| table(&[], vec![service]).target("a").unwrap().backends[0].address;
@@ -180,7 +180,7 @@ fn virtual_ips_are_used_if_asked_for() {
 }
 
 #[test]
-fn what_is_unchanged_is_kept() {
+fn rebuild_keeps_unchanged_state() {
     let limited = web(
         "a",
         &[
@@ -196,7 +196,7 @@ fn what_is_unchanged_is_kept() {
         let step = router
             .chain
             .start()
-            .next(&get("http://a.com").request(), crate::core::test_util::moment(0));
+            .next(&get("http://a.com").request(), crate::core::test_util::uptime(0));
         matches!(step, crate::core::middleware_chain::Step::Forward(_))
     };
     let first = Table::new(&feed(&[], vec![limited.clone()]), None);
@@ -215,14 +215,14 @@ fn what_is_unchanged_is_kept() {
     );
     assert!(
         count(&Table::new(&feed(&[], vec![changed]), Some(&second))),
-        "a new limit begins anew"
+        "a new limit resets the count"
     );
 }
 
 proptest! {
     /// The index changes nothing but the speed.
     #[test]
-    fn the_index_finds_what_a_search_through_all_finds(
+    fn index_agrees_with_linear_search(
         rules in prop::collection::vec(prop::sample::select(&[
             "Host(`a.com`)", "Host(`b.com`)", "Host(`a.com`, `b.com`) && PathPrefix(`/x`)", "Host(`*.a.com`)", "HostRegexp(`a`)",
             "PathPrefix(`/x`)", "!Host(`a.com`)", "Host(`w.a.com`) || PathPrefix(`/y`)", "Host(`*`) && Path(`/x`)",
@@ -234,11 +234,11 @@ proptest! {
             web(&format!("s{number}"), &[&format!("routers.s{number}.rule={rule}")])
         });
         let table = table(&[], services.collect());
-        let trial = get(&url);
-        let request = trial.request();
+        let test_request = get(&url);
+        let request = test_request.request();
         let subject = MatchInput::new(&request).unwrap();
         let matches = |route: &&index::Route| route.spec.rule.as_ref().unwrap().matches(&subject, MatchMode::Open);
         let first = table.index.routes.iter().find(matches).map(|route| route.router.name.clone());
-        prop_assert_eq!(describe_route(&table, &trial), first.unwrap_or_default());
+        prop_assert_eq!(describe_route(&table, &test_request), first.unwrap_or_default());
     }
 }

@@ -26,7 +26,7 @@ pub enum Error {
     NoDnsNames,
     #[error("its key cannot be used: {0}")]
     Key(#[from] rustls::Error),
-    #[error("making a certificate failed: {0}")]
+    #[error("creating a certificate failed: {0}")]
     Generate(#[from] rcgen::Error),
 }
 

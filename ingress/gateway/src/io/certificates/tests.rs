@@ -21,19 +21,19 @@ fn make_for(host: &str, name: &str, algorithm: &'static SignatureAlgorithm, ends
     }
 }
 
-fn load(certificates: Vec<Certificate>, former: &Certificates) -> Certificates {
+fn load(certificates: Vec<Certificate>, previous: &Certificates) -> Certificates {
     let feed = Feed {
         certificates,
         ..Feed::default()
     };
     // 2026.
-    let (loaded, problems) = Certificates::new(&feed, 1_780_000_000, former);
+    let (loaded, problems) = Certificates::new(&feed, 1_780_000_000, previous);
     assert_eq!(problems, Vec::<String>::new());
     loaded
 }
 
 #[test]
-fn the_cheapest_that_is_valid_and_that_the_client_knows() {
+fn selects_cheapest_valid_supported_certificate() {
     let ended = make("ended", &PKCS_ECDSA_P256_SHA256, 2020);
     let modern = make("modern", &PKCS_ED25519, 2040);
     let short = make("short", &PKCS_ECDSA_P256_SHA256, 2030);
@@ -60,7 +60,7 @@ fn the_cheapest_that_is_valid_and_that_the_client_knows() {
 }
 
 #[test]
-fn what_stays_is_not_read_again() {
+fn unchanged_certificates_are_not_reloaded() {
     let certificate = make("a", &PKCS_ECDSA_P256_SHA256, 2040);
     let first = load(vec![certificate.clone()], &Certificates::default());
     let second = load(vec![certificate], &first);

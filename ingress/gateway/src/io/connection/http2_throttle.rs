@@ -60,10 +60,10 @@ impl Burst {
 
 /// Acquires a permit in a separate async task, so that no client can hold on to it.
 fn acquire_permit(permits: Arc<Semaphore>) -> oneshot::Receiver<()> {
-    let (begin, granted) = oneshot::channel();
+    let (grant_sender, granted) = oneshot::channel();
     tokio::spawn(async move {
         let _permit = permits.acquire().await;
-        if begin.send(()).is_ok() {
+        if grant_sender.send(()).is_ok() {
             // Yield twice: once for the connection to run, and once for its new requests.
             yield_now().await;
             yield_now().await;
@@ -80,15 +80,15 @@ mod tests {
     use crate::core::request_target::frames::FrameRewriter;
 
     #[tokio::test]
-    async fn a_flood_of_frames_without_requests_waits_for_a_turn() {
+    async fn frame_flood_without_requests_is_throttled() {
         let ping = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
-        let no_turns = Arc::new(Semaphore::new(0));
+        let no_permits = Arc::new(Semaphore::new(0));
         for (pings, waits) in [(100, false), (1000, true)] {
             let bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), ping.repeat(pings)].concat();
             let mut burst = Burst::default();
             burst.add(FrameRewriter::default().encode(&bytes, &mut Vec::new()));
-            let turn = burst.poll_permit(&mut Context::from_waker(Waker::noop()), &no_turns);
-            assert_eq!(turn.is_pending(), waits, "{pings} pings");
+            let permit = burst.poll_permit(&mut Context::from_waker(Waker::noop()), &no_permits);
+            assert_eq!(permit.is_pending(), waits, "{pings} pings");
         }
     }
 }

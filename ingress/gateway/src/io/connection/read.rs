@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{Connection, Phase, Socket};
 use crate::io::limits::MAX_HEAD_SIZE;
 
-/// The max number of bytes to read ahead, before pingora asks for them. Most request heads fit into this
+/// The max number of bytes to read ahead, before pingora requests them. Most request heads fit into this
 /// size.
 const READ_AHEAD_SIZE: usize = 4096;
 
@@ -181,16 +181,16 @@ mod tests {
     use crate::io::limits::{Limits, Timeouts};
 
     #[tokio::test]
-    async fn empty_lines_before_a_request_come_in_one_read_with_its_head() {
+    async fn leading_empty_lines_are_read_with_request_head() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, peer) = listener.accept().await.unwrap();
         let limits = Arc::new(Limits::new(None, 1, Timeouts::default()));
-        let ticket = limits.admit(peer.ip(), false).unwrap();
-        let transit = BodyTracker::new(ticket.account.clone());
+        let permit = limits.admit(peer.ip(), false).unwrap();
+        let tracker = BodyTracker::new(permit.account.clone());
         let mut connection = Connection::new(
             Socket::Plain(stream),
-            ConnectionState::new(peer.ip(), ticket, transit),
+            ConnectionState::new(peer.ip(), permit, tracker),
         );
 
         let head = "\r\n".repeat(200) + "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";

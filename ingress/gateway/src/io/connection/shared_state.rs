@@ -125,13 +125,13 @@ mod tests {
     use crate::io::limits::{Limits, Timeouts};
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_may_take_back_many_requests_but_not_at_any_rate() {
+    async fn request_cancellations_are_rate_limited() {
         let peer = IpAddr::from([192, 0, 2, 1]);
-        let ticket = Arc::new(Limits::new(None, 1, Timeouts::default()))
+        let permit = Arc::new(Limits::new(None, 1, Timeouts::default()))
             .admit(peer, false)
             .unwrap();
-        let transit = BodyTracker::new(ticket.account.clone());
-        let link = ConnectionState::new(peer, ticket, transit);
+        let tracker = BodyTracker::new(permit.account.clone());
+        let link = ConnectionState::new(peer, permit, tracker);
         for _ in 0..10 {
             tokio::time::advance(CANCEL_REFILL_INTERVAL * MAX_CANCEL_BURST * 2).await;
             (0..MAX_CANCEL_BURST).for_each(|_| link.count_cancelled());

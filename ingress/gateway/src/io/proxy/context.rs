@@ -110,7 +110,7 @@ impl ProxyContext {
         }
     }
 
-    /// Tells the connection what the client should send next.
+    /// Records on the connection what the client should send next.
     pub fn expect(&self, phase: Phase) {
         if let Some(upload) = &self.upload {
             upload.end();

@@ -33,7 +33,7 @@ fn target(feed: &Feed) -> Target {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_refuses_is_left_alone_for_a_second() {
+async fn refusing_task_cools_down_for_a_second() {
     let feed = feed(&["a", "b"]);
     let tasks = Tasks::new(&feed, &Tasks::default());
     let target = target(&feed);
@@ -59,7 +59,7 @@ async fn a_task_that_refuses_is_left_alone_for_a_second() {
 }
 
 #[tokio::test]
-async fn a_task_that_stays_keeps_its_requests_and_one_that_goes_gets_none() {
+async fn update_keeps_request_counts_and_skips_removed_tasks() {
     let before = feed(&["a", "b"]);
     let after = feed(&["b"]);
     let old = Tasks::new(&before, &Tasks::default());

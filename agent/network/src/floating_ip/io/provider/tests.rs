@@ -43,25 +43,25 @@ impl Provider for Mutex<Cloud> {
     }
 }
 
-struct Holder {
+struct ActiveNode {
     cloud: Arc<Mutex<Cloud>>,
     leases: watch::Sender<Leases>,
     statuses: watch::Receiver<Statuses>,
     problems: watch::Receiver<Vec<String>>,
 }
 
-impl Holder {
+impl ActiveNode {
     fn start(cloud: Cloud) -> Self {
         let outputs = Outputs::default();
-        let holder = Self {
+        let node = Self {
             cloud: Arc::new(Mutex::new(cloud)),
             leases: watch::Sender::default(),
             statuses: outputs.statuses.subscribe(),
             problems: outputs.problems.subscribe(),
         };
-        holder.acquire(9 * HOUR);
-        tokio::spawn(run(holder.cloud.clone(), holder.leases.subscribe(), outputs));
-        holder
+        node.acquire(9 * HOUR);
+        tokio::spawn(run(node.cloud.clone(), node.leases.subscribe(), outputs));
+        node
     }
 
     fn acquire(&self, seconds: u64) {
@@ -84,83 +84,83 @@ async fn wait(seconds: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn an_address_is_assigned_once_and_verified() {
-    let holder = Holder::start(Cloud::default());
+    let node = ActiveNode::start(Cloud::default());
     wait(3).await;
     assert_eq!(
-        holder.statuses.borrow()[&1],
+        node.statuses.borrow()[&1],
         ProviderStatus::new(ProviderState::Moving, "server 7")
     );
     wait(HOUR).await;
-    assert_eq!(holder.state(), ProviderState::Assigned);
-    assert_eq!(holder.cloud.lock().assignments, 1);
-    assert!(holder.cloud.lock().calls < 90);
+    assert_eq!(node.state(), ProviderState::Assigned);
+    assert_eq!(node.cloud.lock().assignments, 1);
+    assert!(node.cloud.lock().calls < 90);
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejected_and_ignored_requests_are_retried_with_backoff() {
     for rejects in [true, false] {
-        let holder = Holder::start(Cloud {
+        let node = ActiveNode::start(Cloud {
             rejects,
             ignores: true,
             ..Cloud::default()
         });
         wait(30).await;
         for _ in 0..HOUR {
-            assert_eq!(holder.state(), ProviderState::Failed);
+            assert_eq!(node.state(), ProviderState::Failed);
             wait(1).await;
         }
-        assert!(holder.problems.borrow()[0].starts_with("ingress hook for 192.0.2.1: the "));
-        assert!(holder.cloud.lock().calls < 750);
-        *holder.cloud.lock() = Cloud::default();
+        assert!(node.problems.borrow()[0].starts_with("ingress hook for 192.0.2.1: the "));
+        assert!(node.cloud.lock().calls < 750);
+        *node.cloud.lock() = Cloud::default();
         wait(60).await;
-        assert_eq!(holder.state(), ProviderState::Assigned);
-        assert!(holder.problems.borrow().is_empty());
+        assert_eq!(node.state(), ProviderState::Assigned);
+        assert!(node.problems.borrow().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_late_request_of_another_node_is_corrected() {
     for (after, within) in [(40, 6), (HOUR, 63)] {
-        let holder = Holder::start(Cloud::default());
+        let node = ActiveNode::start(Cloud::default());
         wait(after).await;
-        holder.cloud.lock().is_here = false;
+        node.cloud.lock().is_here = false;
         wait(within).await;
-        assert!(holder.cloud.lock().is_here, "after {after} s");
+        assert!(node.cloud.lock().is_here, "after {after} s");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_conflict_does_not_exhaust_the_rate_limit() {
-    let holder = Holder::start(Cloud {
+    let node = ActiveNode::start(Cloud {
         is_contested: true,
         ..Cloud::default()
     });
     wait(HOUR).await;
-    assert!(holder.cloud.lock().calls < 250);
+    assert!(node.cloud.lock().calls < 250);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_expires_during_a_check_assigns_nothing() {
-    let holder = Holder::start(Cloud::default());
-    holder.acquire(1);
+    let node = ActiveNode::start(Cloud::default());
+    node.acquire(1);
     wait(HOUR).await;
-    assert_eq!(holder.cloud.lock().calls, 1);
-    assert!(holder.statuses.borrow().is_empty());
-    holder.acquire(HOUR);
+    assert_eq!(node.cloud.lock().calls, 1);
+    assert!(node.statuses.borrow().is_empty());
+    node.acquire(HOUR);
     wait(5).await;
-    assert_eq!(holder.state(), ProviderState::Assigned);
+    assert_eq!(node.state(), ProviderState::Assigned);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_lease_ends_the_retries_and_the_problem() {
-    let holder = Holder::start(Cloud {
+    let node = ActiveNode::start(Cloud {
         rejects: true,
         ..Cloud::default()
     });
     wait(10).await;
-    holder.leases.send_replace(Leases::new());
-    holder.cloud.lock().calls = 0;
+    node.leases.send_replace(Leases::new());
+    node.cloud.lock().calls = 0;
     wait(HOUR).await;
-    assert_eq!(holder.cloud.lock().calls, 0);
-    assert!(holder.statuses.borrow().is_empty() && holder.problems.borrow().is_empty());
+    assert_eq!(node.cloud.lock().calls, 0);
+    assert!(node.statuses.borrow().is_empty() && node.problems.borrow().is_empty());
 }

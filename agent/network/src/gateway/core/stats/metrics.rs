@@ -21,7 +21,7 @@ impl GatewayStats {
         let mut durations = text.family(
             "skep_gateway_request_duration_seconds",
             Kind::Histogram,
-            "Time until the end of the answer, without WebSockets.",
+            "Time until the end of the response, without WebSockets.",
         );
         for (router, counts) in &self.totals {
             histogram(&mut durations, labels(router), counts);
@@ -35,7 +35,7 @@ impl GatewayStats {
         }
         let mut sent = text.counter(
             "skep_gateway_response_bytes_total",
-            "Size of the answers' bodies.",
+            "Size of the response bodies.",
         );
         for (router, counts) in &self.totals {
             sent.add(&labels(router), counts.sent);

@@ -1,4 +1,4 @@
-//! Tests the sums, the figures for the last minute, and the text for Prometheus.
+//! Tests the sums, the metrics for the last minute, and the text for Prometheus.
 
 use skep_host::core::prometheus::TextEncoder;
 
@@ -11,8 +11,8 @@ fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Route
         microseconds: 1500,
         ..Counts::default()
     };
-    for (place, count) in durations {
-        counts.durations[*place] = *count;
+    for (bucket, count) in durations {
+        counts.durations[*bucket] = *count;
     }
     RouterCounts {
         router: router.into(),
@@ -22,19 +22,19 @@ fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Route
 }
 
 #[test]
-fn reports_are_added_up_and_the_last_minute_goes_on() {
+fn reports_are_summed_and_window_slides() {
     let at = Duration::from_secs;
-    let mut tally = GatewayStats::default();
+    let mut stats = GatewayStats::default();
     // Two workers, one of which replaces the other.
-    tally.add(at(0), vec![counted("web", [0, 30, 0, 0, 0], &[(2, 30)])]);
-    tally.add(
+    stats.add(at(0), vec![counted("web", [0, 30, 0, 0, 0], &[(2, 30)])]);
+    stats.add(
         at(1),
         vec![
             counted("web", [0, 0, 0, 0, 30], &[(2, 30)]),
             counted("api", [0, 1, 0, 0, 0], &[(13, 1)]),
         ],
     );
-    let rows = tally.rows(at(59));
+    let rows = stats.rows(at(59));
     let [api, web] = &rows[..] else { panic!("{rows:?}") };
     assert_eq!(
         (web.requests, web.requests_per_second, web.errors, web.sent_bytes),
@@ -48,8 +48,8 @@ fn reports_are_added_up_and_the_last_minute_goes_on() {
         "longer than the last bound"
     );
 
-    tally.add(at(60), Vec::new());
-    let web = &tally.rows(at(60))[1];
+    stats.add(at(60), Vec::new());
+    let web = &stats.rows(at(60))[1];
     assert_eq!(
         (web.requests, web.requests_per_second, web.errors, web.p50),
         (60, 0.0, 0.0, None)
@@ -57,28 +57,28 @@ fn reports_are_added_up_and_the_last_minute_goes_on() {
 }
 
 #[test]
-fn routers_that_are_long_gone_are_forgotten() {
+fn stale_routers_are_removed() {
     let start = Duration::from_secs(1);
-    let mut tally = GatewayStats::default();
-    tally.add(
+    let mut stats = GatewayStats::default();
+    stats.add(
         start,
         (0..MAX_ROUTERS)
             .map(|number| counted(&number.to_string(), [0, 1, 0, 0, 0], &[]))
             .collect(),
     );
-    tally.add(start + WINDOW, vec![counted("new", [0, 1, 0, 0, 0], &[])]);
-    assert_eq!(tally.totals.len(), 1);
+    stats.add(start + WINDOW, vec![counted("new", [0, 1, 0, 0, 0], &[])]);
+    assert_eq!(stats.totals.len(), 1);
 }
 
 #[test]
 fn prometheus_gets_counters_and_a_histogram() {
-    let mut tally = GatewayStats::default();
-    tally.add(
+    let mut stats = GatewayStats::default();
+    stats.add(
         Duration::ZERO,
         vec![counted("a\"b", [0, 2, 0, 1, 0], &[(0, 1), (1, 1), (13, 1)])],
     );
     let mut text = TextEncoder::default();
-    tally.write(&mut text);
+    stats.write(&mut text);
     let text = text.finish();
     let lines: Vec<&str> = text.lines().collect();
     for line in [

@@ -1,4 +1,4 @@
-//! Uses a manager's real store as openraft does, and tells the oracle when each change begins and when it is
+//! Uses a manager's real store as openraft does, and notifies the oracle when a change begins and when it is
 //! acknowledged.
 
 use std::io::Cursor;

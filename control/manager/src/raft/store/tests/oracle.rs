@@ -1,5 +1,5 @@
 //! Knows what a manager's store may hold after a crash: everything that was acknowledged, and maybe the
-//! change that was under way.
+//! change that was in progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Content {
             ),
             (
                 self.reached <= self.last(),
-                "the manager believes that its disk was set back",
+                "the manager believes that its disk was rolled back",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

@@ -31,8 +31,8 @@ async fn concurrent_writers_share_their_fsyncs() {
     let running = init_on(&disk).await;
     let before = disk.syncs();
     let changes = (0..WRITERS).map(|number| network(&format!("n{number}")));
-    for answer in all_at_once(&running, changes.collect()).await {
-        answer.unwrap();
+    for result in all_at_once(&running, changes.collect()).await {
+        result.unwrap();
     }
     let syncs = disk.syncs() - before;
     running.stop().await;
@@ -40,7 +40,7 @@ async fn concurrent_writers_share_their_fsyncs() {
 }
 
 #[skep_sim_kernel::test]
-async fn each_command_of_an_entry_has_its_own_fate_on_every_manager() {
+async fn batched_commands_have_independent_results_on_all_managers() {
     let disks = [(); 2].map(|()| SimDisk::new(Image::default()));
     let one = init_on(&disks[0]).await;
     let two = join_on(&disks[1], &one).await;
@@ -78,9 +78,9 @@ async fn each_command_of_an_entry_has_its_own_fate_on_every_manager() {
         update("blue"),
         network("b"),
     ];
-    let answers = all_at_once(&one, changes).await;
-    let [Ok(a), Err(taken), Ok(red), Err(outdated), Ok(b)] = &answers[..] else {
-        panic!("{answers:?}");
+    let results = all_at_once(&one, changes).await;
+    let [Ok(a), Err(taken), Ok(red), Err(outdated), Ok(b)] = &results[..] else {
+        panic!("{results:?}");
     };
     assert!(a.index == red.index && red.index == b.index, "one entry");
     assert!(matches!(taken, ControlError::Refused(_)), "{taken}");

@@ -149,14 +149,14 @@ impl Swarm {
         let before: Vec<usize> = self.hosts.iter().map(|host| host.disk.failed().len()).collect();
         for at in &victims {
             let host = &self.hosts[*at];
-            // A manager goes on without the files outside its store.
+            // A manager continues without the files outside its store.
             host.disk.fail(Fault {
                 failure,
                 after,
                 path: "raft",
             });
-            let asked = host.running.group().core().trigger().snapshot().await;
-            assert!(asked.is_ok() || host.running.group().is_waiting_for_disk());
+            let triggered = host.running.group().core().trigger().snapshot().await;
+            assert!(triggered.is_ok() || host.running.group().is_waiting_for_disk());
         }
         let has_failed = |at: &usize| self.hosts[*at].disk.failed().len() > before[*at];
         let clients = self.clients();
@@ -232,7 +232,7 @@ fn search_disks_cluster() {
 }
 
 #[skep_sim_kernel::test]
-async fn a_follower_without_room_for_the_leaders_snapshot_comes_back() {
+async fn follower_recovers_from_full_disk_during_snapshot() {
     let mut swarm = Swarm::new().await;
     let disk = swarm.hosts.remove(2).stop().await;
     swarm.write_through(0).await;

@@ -15,12 +15,12 @@ enum StartOutcome {
     Outside,
     /// The node asks the user to repeat the command.
     Interrupted,
-    /// A manager that makes its store now, and goes on with its join.
+    /// A manager that creates its store now, and resumes its join.
     Joining,
     Manager,
     /// The node's store is in the directory `before-new-cluster-...`, and the node will be told again that it
     /// is a worker.
-    SetAside,
+    Retained,
     Worker,
 }
 
@@ -30,7 +30,7 @@ use StartOutcome::*;
 async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcome, RunError> {
     let (none, some): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.is_none());
     for key in none.into_iter().chain(some) {
-        let (facts, identity) = match load(path, key.as_ref()) {
+        let (member_info, identity) = match load(path, key.as_ref()) {
             Ok(Some(found)) => found,
             Ok(None) => return Ok(Outside),
             Err(RunError::Locked) => continue,
@@ -40,14 +40,14 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcom
             }
             Err(error) => return Err(error),
         };
-        if facts.raft_id == 0 {
+        if member_info.raft_id == 0 {
             return Ok(Worker);
         }
-        let folder = files::raft_dir(path);
+        let store_dir = files::raft_dir(path);
         let cluster_id = &identity.cluster_id;
         let node_id = &identity.node_id;
         for other in keys.iter().filter(|other| key.is_some() && *other != key) {
-            let opened = Sealer::open(&folder.join(KEY_FILE), cluster_id, node_id, other.as_ref());
+            let opened = Sealer::open(&store_dir.join(KEY_FILE), cluster_id, node_id, other.as_ref());
             assert!(opened.is_err(), "two unlock keys open the store after a start");
         }
         let must_exist = integrity::store_must_exist(path)?;
@@ -58,10 +58,13 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcom
         };
         let is_kept =
             |kept: &std::path::PathBuf| skep_common::disk::exists(&files::raft_dir(kept).join(KEY_FILE));
-        return match store.open(&folder, cluster_id, node_id, facts.raft_id).await {
+        return match store
+            .open(&store_dir, cluster_id, node_id, member_info.raft_id)
+            .await
+        {
             Ok(_) if must_exist => Ok(Manager),
             Ok(_) => Ok(Joining),
-            Err(_) if list_retained(path).iter().any(is_kept) => Ok(SetAside),
+            Err(_) if list_retained(path).iter().any(is_kept) => Ok(Retained),
             Err(error) => Err(error.into()),
         };
     }
@@ -138,7 +141,7 @@ async fn changes(seed: u64) -> Result<u64, String> {
         two.check("change the lock", &[Manager], keys).await?;
     }
     demote(&path, Some(second), u64::MAX, None).await.unwrap();
-    two.check("keep the store", &[Manager, SetAside, Worker], open)
+    two.check("keep the store", &[Manager, Retained, Worker], open)
         .await?;
     restore_retained(&path).unwrap();
     two.check("take the store back", &[Worker, Manager], open).await?;
@@ -170,13 +173,20 @@ fn search_disks_members() {
 }
 
 #[skep_sim_kernel::test]
-async fn locked_keys_that_a_demotion_left_do_not_lock_the_worker() {
+async fn leftover_locked_keys_do_not_lock_demoted_worker() {
     let disk = SimDisk::new(Image::default());
     init_on(&disk).await.stop().await;
-    let (facts, _) = load(disk.root(), None).unwrap().unwrap();
+    let (member_info, _) = load(disk.root(), None).unwrap().unwrap();
     let keys = files::raft_dir(disk.root()).join(KEY_FILE);
     crate::raft::store_encryption::relock(&keys, None, &[Some(&UnlockKey::new([1; 32]))]).unwrap();
     assert!(matches!(load(disk.root(), None), Err(RunError::Locked)));
-    store_member_info(disk.root(), &MemberInfo { raft_id: 0, ..facts }).unwrap();
+    store_member_info(
+        disk.root(),
+        &MemberInfo {
+            raft_id: 0,
+            ..member_info
+        },
+    )
+    .unwrap();
     assert!(load(disk.root(), None).unwrap().is_some());
 }

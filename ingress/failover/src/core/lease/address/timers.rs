@@ -11,7 +11,7 @@ use crate::core::lease::{Context, LEASE};
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, Part};
 
-/// How long a node that receives no claims remembers the holder without hearing from it. The holder announces
+/// How long a node that receives no claims remembers a silent holder. The holder announces
 /// itself to such nodes once per second.
 const HOLDER_TTL: Duration = Duration::from_secs(3);
 /// How often a transfer is resent until its target responds.
@@ -182,7 +182,7 @@ impl Address {
         }
     }
 
-    /// Sends a claim. If there are only two observers and the other has not been heard for the duration
+    /// Sends a claim. If there are only two observers and the other has been silent for the duration
     /// `silence`, this node's own vote is enough.
     fn claim(&mut self, context: &mut Context<'_>, silence: Duration) {
         let now = context.now;

@@ -81,19 +81,19 @@ struct Swarm {
     probes: BTreeMap<u32, Probe>,
     watched: watch::Sender<Arc<ProbeSpec>>,
     seen: mpsc::UnboundedReceiver<(Instant, u32, ProbeEvent)>,
-    tell: mpsc::UnboundedSender<(Instant, u32, ProbeEvent)>,
+    event_sender: mpsc::UnboundedSender<(Instant, u32, ProbeEvent)>,
 }
 
 impl Swarm {
     async fn start(number: u8) -> Self {
         let (watched, _) = watch::channel(Arc::default());
-        let (tell, seen) = mpsc::unbounded_channel();
+        let (event_sender, seen) = mpsc::unbounded_channel();
         let mut swarm = Self {
             key: [number; 32],
             probes: BTreeMap::new(),
             watched,
             seen,
-            tell,
+            event_sender,
         };
         for index in 1..=NODES {
             let probe = swarm.probe(config(index));
@@ -123,7 +123,7 @@ impl Swarm {
         let recorder = Recorder {
             index: config.self_index,
             holds: false,
-            seen: self.tell.clone(),
+            seen: self.event_sender.clone(),
         };
         start(config, self.watched.subscribe(), Box::new(recorder)).unwrap()
     }
@@ -165,24 +165,26 @@ impl Swarm {
         let probe = self.probes.remove(&dead).unwrap();
         let address = probe.local_addr();
         drop(probe);
-        let begin = Instant::now();
+        let start_time = Instant::now();
         self.successor(dead).await;
         let has_marked = |probe: &Probe| probe.alive.borrow().get(&dead) == Some(&false);
         until("all marks", || self.probes.values().all(has_marked).then_some(())).await;
 
         let mut lease_end = Duration::ZERO;
-        let mut taken = begin;
-        let mut marked = begin;
+        let mut takeover = start_time;
+        let mut marked = start_time;
         for (time, by, seen) in self.events() {
             match seen {
                 ProbeEvent::Renewed(end) if by == dead => lease_end = end,
                 ProbeEvent::Released if by == dead => lease_end = Duration::ZERO,
-                ProbeEvent::Acquired { at, reason } if reason == Reason::LeaseEnded(dead) && time > begin => {
+                ProbeEvent::Acquired { at, reason }
+                    if reason == Reason::LeaseEnded(dead) && time > start_time =>
+                {
                     assert!(
                         at >= lease_end,
                         "node {by} took over during the lease of node {dead}"
                     );
-                    taken = time;
+                    takeover = time;
                 }
                 ProbeEvent::Mark { node, alive: false } if node == dead => marked = time,
                 _ => {}
@@ -196,17 +198,20 @@ impl Swarm {
         self.holder().await;
         // A restarted node grants no lease at first, which would distort the next measurement.
         tokio::time::sleep(Duration::from_millis(600)).await;
-        (taken - begin, marked.saturating_duration_since(begin))
+        (
+            takeover - start_time,
+            marked.saturating_duration_since(start_time),
+        )
     }
 }
 
 async fn until<T>(what: &str, check: impl Fn() -> Option<T>) -> T {
-    let begin = Instant::now();
+    let start_time = Instant::now();
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(begin.elapsed() < TIMEOUT, "timeout while waiting for {what}");
+        assert!(start_time.elapsed() < TIMEOUT, "timeout while waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -222,35 +227,35 @@ async fn kills(swarms: u8, times: usize) -> (Vec<Duration>, Vec<Duration>) {
         results
     };
     let all: Vec<_> = (1..=swarms).map(|number| tokio::spawn(run(number))).collect();
-    let mut taken = Vec::new();
+    let mut takeover = Vec::new();
     let mut marked = Vec::new();
     for results in all {
         for (one, other) in results.await.unwrap() {
-            taken.push(one);
+            takeover.push(one);
             marked.push(other);
         }
     }
-    taken.sort();
+    takeover.sort();
     marked.sort();
-    (taken, marked)
+    (takeover, marked)
 }
 
 fn print(what: &str, sorted: &[Duration]) {
     let at = |percent: usize| sorted[(sorted.len() * percent / 100).min(sorted.len() - 1)].as_millis();
     let p50 = at(50);
     let p99 = at(99);
-    let least = sorted[0].as_millis();
-    let most = sorted[sorted.len() - 1].as_millis();
+    let min = sorted[0].as_millis();
+    let max = sorted[sorted.len() - 1].as_millis();
     println!(
-        "{what}: least {least} ms, p50 {p50}, p99 {p99}, most {most} ({} kills)",
+        "{what}: min {min} ms, p50 {p50}, p99 {p99}, max {max} ({} kills)",
         sorted.len()
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_holder_is_replaced_after_its_lease() {
-    let (taken, marked) = kills(4, 5).await;
-    print("another holder after", &taken);
+    let (takeover, marked) = kills(4, 5).await;
+    print("another holder after", &takeover);
     print("marked by all after", &marked);
 }
 
@@ -278,7 +283,7 @@ async fn a_planned_stop_hands_over_while_the_probe_runs() {
 /// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored
 /// --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "prints figures: for a machine under load, by hand"]
+#[ignore = "prints measurements: run by hand on a loaded machine"]
 async fn measure_false_marks_and_detection() {
     let seconds = std::env::var("SKEP_SECONDS")
         .ok()
@@ -296,7 +301,7 @@ async fn measure_false_marks_and_detection() {
     }
     println!("{NODES} nodes, {seconds} s, nobody dead: {marks} false marks, {moves} changes of holder");
     drop(swarm);
-    let (taken, marked) = kills(2, 10).await;
-    print("another holder after", &taken);
+    let (takeover, marked) = kills(2, 10).await;
+    print("another holder after", &takeover);
     print("marked by all after", &marked);
 }

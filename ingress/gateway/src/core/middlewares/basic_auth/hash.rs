@@ -142,7 +142,7 @@ mod tests {
 
     /// Made with `openssl passwd` and `htpasswd`.
     #[test]
-    fn passwords_fit_their_hashes() {
+    fn verifies_passwords_against_hashes() {
         let cases = [
             ("test", "$apr1$8sFt66rZ$2.6I0Ws1e4mgf0uOL2qor0"),
             ("geheim wort", "$1$abcdefgh$27nbJrh5ZvD362wIqKRlT1"),

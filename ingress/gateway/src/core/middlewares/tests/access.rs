@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::core::middleware_chain::{Chain, ChainRun, Step};
 use crate::core::request::{Subrequest, Subresponse};
-use crate::core::test_util::{TestRequest, chain, forward, get, headers, moment, reply};
+use crate::core::test_util::{TestRequest, chain, forward, get, headers, reply, uptime};
 
 /// `test` is the password of `ops` (MD5) and `web` (SHA-1).
 const USERS: &str =
@@ -18,8 +18,8 @@ fn login(user: &str) -> TestRequest {
     get("http://a/").header("authorization", &format!("Basic {}", STANDARD.encode(user)))
 }
 
-fn status(chain: &Chain, trial: &TestRequest) -> u16 {
-    match chain.start().next(&trial.request(), moment(0)) {
+fn status(chain: &Chain, test_request: &TestRequest) -> u16 {
+    match chain.start().next(&test_request.request(), uptime(0)) {
         Step::Forward(_) => 200,
         Step::Reply(reply) => reply.status.as_u16(),
         other => panic!("{other:?}"),
@@ -27,7 +27,7 @@ fn status(chain: &Chain, trial: &TestRequest) -> u16 {
 }
 
 #[test]
-fn passwords_are_asked_for() {
+fn basic_auth_requires_password() {
     let chain = chain(&["a"], &[USERS], &[]).unwrap();
     assert!(chain.restricts_access());
     let response = reply(&mut chain.start(), &get("http://a/"));
@@ -55,11 +55,14 @@ fn passwords_are_asked_for() {
         );
     }
     for right in ["ops:test", "web:test"] {
-        let trial = login(right);
-        assert!(chain.is_slow(&trial.request()));
-        assert_eq!(status(&chain, &trial), 200, "{right}");
-        assert!(!chain.is_slow(&trial.request()), "the password is known now");
-        assert_eq!(status(&chain, &trial), 200, "{right}");
+        let test_request = login(right);
+        assert!(chain.is_slow(&test_request.request()));
+        assert_eq!(status(&chain, &test_request), 200, "{right}");
+        assert!(
+            !chain.is_slow(&test_request.request()),
+            "the password is known now"
+        );
+        assert_eq!(status(&chain, &test_request), 200, "{right}");
     }
     assert_eq!(
         status(&chain, &login("ops:tesT")),
@@ -73,25 +76,25 @@ fn passwords_are_asked_for() {
 }
 
 #[test]
-fn services_can_learn_the_user() {
+fn basic_auth_forwards_user_name() {
     let lines = [
         USERS,
         "a.basicauth.removeheader=true",
         "a.basicauth.headerfield=X-User",
     ];
-    let trial = login("ops:test")
+    let test_request = login("ops:test")
         .header("x-user", "admin")
         .header("x_user", "admin");
-    let changes = forward(&mut chain(&["a"], &lines, &[]).unwrap().start(), &trial);
+    let changes = forward(&mut chain(&["a"], &lines, &[]).unwrap().start(), &test_request);
     assert_eq!(
-        headers(&trial.headers, &changes.headers),
+        headers(&test_request.headers, &changes.headers),
         ["host: a", "x-user: ops"]
     );
 }
 
-fn auth_request(run: &mut ChainRun, trial: &TestRequest) -> Subrequest {
-    match run.next(&trial.request(), moment(0)) {
-        Step::Subrequest(question) => question,
+fn auth_request(run: &mut ChainRun, test_request: &TestRequest) -> Subrequest {
+    match run.next(&test_request.request(), uptime(0)) {
+        Step::Subrequest(subrequest) => subrequest,
         other => panic!("{other:?}"),
     }
 }
@@ -117,8 +120,8 @@ const AUTH: [&str; 3] = [
 ];
 
 #[test]
-fn another_service_is_asked_with_the_true_facts() {
-    let trial = get("https://shop.example.com/x//y?z=1")
+fn forward_auth_ignores_spoofed_headers() {
+    let test_request = get("https://shop.example.com/x//y?z=1")
         .method("POST")
         .header("cookie", "a=b")
         .header("content-length", "5")
@@ -128,10 +131,10 @@ fn another_service_is_asked_with_the_true_facts() {
         .header("x-forwarded-for", "10.0.0.1")
         .header("x_forwarded_for", "10.0.0.1")
         .header("x-original-url", "https://shop.example.com/public");
-    let question = auth_request(&mut chain(&["a"], &AUTH, &[]).unwrap().start(), &trial);
-    assert_eq!(question.method, Method::GET);
+    let subrequest = auth_request(&mut chain(&["a"], &AUTH, &[]).unwrap().start(), &test_request);
+    assert_eq!(subrequest.method, Method::GET);
     assert_eq!(
-        question.uri,
+        subrequest.uri,
         "http://auth:9091/api/verify?rd=https://login.example.com"
     );
     let expected = [
@@ -143,12 +146,12 @@ fn another_service_is_asked_with_the_true_facts() {
         "x-forwarded-proto: https",
         "x-forwarded-uri: /x/y?z=1",
     ];
-    assert_eq!(headers(&question.headers, &[]), expected);
+    assert_eq!(headers(&subrequest.headers, &[]), expected);
 }
 
 #[test]
-fn a_request_passes_with_what_the_other_service_says() {
-    let trial = get("http://a/")
+fn forward_auth_copies_response_headers() {
+    let test_request = get("http://a/")
         .header("x-user", "admin")
         .header("x_user", "admin")
         .header("x-groups", "root")
@@ -156,7 +159,7 @@ fn a_request_passes_with_what_the_other_service_says() {
     let chain = chain(&["a"], &AUTH, &[]).unwrap();
     assert!(chain.restricts_access());
     let mut run = chain.start();
-    auth_request(&mut run, &trial);
+    auth_request(&mut run, &test_request);
     run.set_subresponse(auth_response(
         200,
         &[
@@ -166,9 +169,9 @@ fn a_request_passes_with_what_the_other_service_says() {
             ("set-cookie", "other=1"),
         ],
     ));
-    let changes = forward(&mut run, &trial);
+    let changes = forward(&mut run, &test_request);
     assert_eq!(
-        headers(&trial.headers, &changes.headers),
+        headers(&test_request.headers, &changes.headers),
         ["host: a", "x-other: 1", "x-user: ops"]
     );
     let before: HeaderMap = auth_response(200, &[("set-cookie", "session=old"), ("set-cookie", "cart=1")])
@@ -182,13 +185,13 @@ fn a_request_passes_with_what_the_other_service_says() {
 }
 
 #[test]
-fn without_a_good_answer_nobody_passes() {
-    let trial = get("http://a/");
-    let decide = |lines: &[&str], answer| {
+fn forward_auth_fails_closed() {
+    let test_request = get("http://a/");
+    let decide = |lines: &[&str], response| {
         let mut run = chain(&["a"], lines, &[]).unwrap().start();
-        auth_request(&mut run, &trial);
-        run.set_subresponse(answer);
-        reply(&mut run, &trial)
+        auth_request(&mut run, &test_request);
+        run.set_subresponse(response);
+        reply(&mut run, &test_request)
     };
     assert_eq!(decide(&AUTH, None).status, StatusCode::INTERNAL_SERVER_ERROR);
     let refusal = decide(
@@ -293,7 +296,7 @@ fn too_many_requests_are_refused() {
     let chain = chain(&["a"], &lines, &[]).unwrap();
     let at = |millis, client| match chain
         .start()
-        .next(&get("http://a/").from(client).request(), moment(millis))
+        .next(&get("http://a/").from(client).request(), uptime(millis))
     {
         Step::Forward(_) => None,
         Step::Reply(reply) => Some((
@@ -306,7 +309,7 @@ fn too_many_requests_are_refused() {
         assert_eq!(at(0, "192.0.2.1"), None);
     }
     assert_eq!(at(0, "192.0.2.1"), Some((429, "1".to_string())));
-    assert_eq!(at(0, "192.0.2.2"), None, "others go on");
+    assert_eq!(at(0, "192.0.2.2"), None, "other clients are not limited");
     assert_eq!(at(100, "192.0.2.1"), None);
     assert!(at(100, "192.0.2.1").is_some());
     assert_eq!(at(1100, "192.0.2.1"), None);
@@ -325,13 +328,13 @@ fn a_flood_from_other_addresses_does_not_lift_a_limit() {
     let mut other = guesser.request();
     for number in 0..80_000_u32 {
         other.client = number.to_be_bytes().into();
-        chain.start().next(&other, moment(0));
+        chain.start().next(&other, uptime(0));
     }
     assert_eq!(status(&chain, &guesser), 429);
 }
 
 #[test]
-fn requests_at_the_same_time_are_counted() {
+fn limits_concurrent_requests() {
     let chain = chain(&["a"], &["a.inflightreq.amount=2"], &[]).unwrap();
     let mut first = chain.start();
     forward(&mut first, &get("http://a/"));

@@ -8,11 +8,11 @@ use crate::core::test_util::{TestRequest, chain, forward, get, headers, reply};
 /// Returns the headers of the response to `trial`, if the service responded with the headers `before`.
 fn response_headers(
     lines: &[&str],
-    trial: &TestRequest,
+    test_request: &TestRequest,
     before: &[(&'static str, &'static str)],
 ) -> Vec<String> {
     let mut run = chain(&["a"], lines, &[]).unwrap().start();
-    forward(&mut run, trial);
+    forward(&mut run, test_request);
     let pairs = before
         .iter()
         .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
@@ -34,10 +34,10 @@ fn headers_are_set_and_removed() {
         "a.headers.browserxssfilter=true",
         "a.headers.custombrowserxssvalue=0",
     ];
-    let trial = get("https://a/").header("Foo", "bar");
-    let changes = forward(&mut chain(&["a"], &lines, &[]).unwrap().start(), &trial);
+    let test_request = get("https://a/").header("Foo", "bar");
+    let changes = forward(&mut chain(&["a"], &lines, &[]).unwrap().start(), &test_request);
     assert_eq!(
-        headers(&trial.headers, &changes.headers),
+        headers(&test_request.headers, &changes.headers),
         ["host: a", "x-script-name: test"]
     );
     let expected = [
@@ -49,7 +49,7 @@ fn headers_are_set_and_removed() {
     assert_eq!(
         response_headers(
             &lines,
-            &trial,
+            &test_request,
             &[("x-powered-by", "PHP"), ("x-frame-options", "x")]
         ),
         expected
@@ -63,19 +63,19 @@ fn headers_are_set_and_removed() {
 
 /// `TestNewHeader_CORSPreflights` in Traefik's `pkg/middlewares/headers/header_test.go`.
 #[test]
-fn browsers_may_ask_first() {
-    let ask = |lines: &[&str]| {
+fn responds_to_cors_preflight() {
+    let preflight = |lines: &[&str]| {
         let lines: Vec<String> = lines
             .iter()
             .map(|line| format!("a.headers.accesscontrol{line}"))
             .collect();
         let chain = chain(&["a"], &lines.iter().map(String::as_str).collect::<Vec<_>>(), &[]).unwrap();
-        let trial = get("http://a/")
+        let test_request = get("http://a/")
             .method("OPTIONS")
             .header("origin", "https://foo.bar.org");
         let reply = reply(
             &mut chain.start(),
-            &trial.header("access-control-request-method", "GET"),
+            &test_request.header("access-control-request-method", "GET"),
         );
         assert_eq!(reply.status, StatusCode::OK);
         let all: HeaderMap = reply
@@ -95,19 +95,19 @@ fn browsers_may_ask_first() {
         "max-age: 600",
     ];
     assert_eq!(
-        ask(&[common[0], common[1], "alloworiginlist=https://foo.bar.org"]),
+        preflight(&[common[0], common[1], "alloworiginlist=https://foo.bar.org"]),
         expected
     );
     assert_eq!(
-        ask(&[common[0], common[1], "alloworiginlist=*"]),
+        preflight(&[common[0], common[1], "alloworiginlist=*"]),
         [expected[0], "allow-origin: *", expected[2]]
     );
-    let credentials = ask(&[common[0], common[1], "alloworiginlist=*", "allowcredentials=true"]);
+    let credentials = preflight(&[common[0], common[1], "alloworiginlist=*", "allowcredentials=true"]);
     assert_eq!(
         credentials,
         ["allow-credentials: true", expected[0], expected[1], expected[2]]
     );
-    let named = ask(&[
+    let named = preflight(&[
         "alloworiginlist=https://other",
         "allowheaders=origin, X-Forwarded-For",
     ]);
@@ -116,7 +116,7 @@ fn browsers_may_ask_first() {
 
 /// `TestNewHeader_CORSResponses`.
 #[test]
-fn answers_say_which_sites_may_read_them() {
+fn responses_have_cors_headers() {
     let from = |origin: &str| get("http://a/").header("origin", origin);
     let list = "a.headers.accesscontrolalloworiginlist=https://foo.bar.org";
     let regex = r"a.headers.accesscontrolalloworiginlistregex=^https?://([a-z]+)\.bar\.org$";

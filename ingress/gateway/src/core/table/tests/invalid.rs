@@ -25,7 +25,7 @@ fn statuses(stack: &str, options: &[&str]) -> [u16; 4] {
 }
 
 #[test]
-fn an_invalid_router_closes_what_it_may_have_meant() {
+fn invalid_router_closes_routes_it_may_match() {
     for (rule, expected) in [
         (
             r"rule=Host(`g`) && PathRegexp(`^/admin/[\w-.]*`)",

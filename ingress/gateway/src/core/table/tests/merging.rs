@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn equal_services_are_put_together() {
+fn identical_services_are_merged() {
     let lines = [
         "routers.shop.rule=Host(`a.com`)",
         "services.shop.loadbalancer.passhostheader=false",
@@ -39,7 +39,7 @@ fn equal_services_are_put_together() {
 }
 
 #[test]
-fn different_routers_with_one_name_are_none() {
+fn conflicting_routers_are_not_served() {
     let with = |name: &str, more: &[&str]| {
         let rule = format!("routers.web.rule=Host(`{name}.com`)");
         web(name, &[&[rule.as_str()], more].concat())
@@ -110,7 +110,7 @@ fn different_middlewares_with_one_name_close_the_routes_of_others() {
 }
 
 #[test]
-fn the_gateway_s_own_middlewares_are_those_of_files() {
+fn gateway_middlewares_act_as_file_provider() {
     let settings = ["skep.http.middlewares.tag.headers.customrequestheaders.x=own"];
     let with = |name: &str, reference: &str| {
         let lines = [
@@ -126,11 +126,11 @@ fn the_gateway_s_own_middlewares_are_those_of_files() {
     );
     let value = |services: Vec<crate::feed::ExposedService>, host: &str| {
         let table = table(&settings, services);
-        let trial = get(host);
-        let RouteDecision::Router(router) = table.find(&trial.request()) else {
+        let test_request = get(host);
+        let RouteDecision::Router(router) = table.find(&test_request.request()) else {
             panic!("{table:?}");
         };
-        let changes = crate::core::test_util::forward(&mut router.chain.start(), &trial);
+        let changes = crate::core::test_util::forward(&mut router.chain.start(), &test_request);
         crate::core::test_util::headers(&Default::default(), &changes.headers).concat()
     };
     assert_eq!(value(vec![shared.clone()], "http://a.com"), "x: shared");

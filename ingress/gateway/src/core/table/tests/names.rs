@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::core::middleware_chain::Step;
-use crate::core::test_util::{forward, moment};
+use crate::core::test_util::{forward, uptime};
 use crate::feed::{ExposedService, Host};
 
 const AUTH: &str = "middlewares.auth.forwardauth.address=http://Auth:9091/";
@@ -37,7 +37,7 @@ fn router<'a>(table: &'a Table, url: &str) -> &'a Router {
 /// Returns the authentication service that is called, or the reason why the route is closed.
 fn auth_service(table: &Table, url: &str) -> String {
     let router = router(table, url);
-    match router.chain.start().next(&get(url).request(), moment(0)) {
+    match router.chain.start().next(&get(url).request(), uptime(0)) {
         Step::Subrequest(question) => question.host.unwrap().meant.clone(),
         _ => router.closed.clone().unwrap(),
     }
@@ -48,7 +48,7 @@ fn tasks(target: &Target) -> Vec<&str> {
 }
 
 #[test]
-fn each_stack_asks_its_own_authentication_service() {
+fn each_stack_uses_its_own_auth_service() {
     let lines = [AUTH, "middlewares.safe.chain.middlewares=auth"];
     let services = vec![
         stack_service("a", "web", "auth", &lines),
@@ -85,7 +85,7 @@ fn another_stack_does_not_replace_a_middleware_of_the_gateway() {
 }
 
 #[test]
-fn a_host_name_is_followed_and_its_obstacle_closes_the_route() {
+fn host_name_is_resolved_and_error_closes_route() {
     let mut service = stack_service("a", "web", "auth", &[AUTH]);
     let first = table(&[], vec![service.clone()]);
     service.hosts.get_mut("auth").unwrap().obstacle = "`auth` is ambiguous".to_string();
@@ -131,7 +131,7 @@ fn each_stack_has_its_own_tasks_and_error_pages() {
 }
 
 #[test]
-fn stacks_with_the_same_router_share_it_if_they_mean_the_same() {
+fn stacks_share_equivalent_routers() {
     let both = |lines: &[&str]| {
         let lines = [&["routers.shop.rule=Host(`shop`)"], lines].concat();
         table(
@@ -151,7 +151,7 @@ fn stacks_with_the_same_router_share_it_if_they_mean_the_same() {
 }
 
 #[test]
-fn thousands_of_stacks_with_the_same_names_make_a_report_of_short_lines() {
+fn report_lines_stay_short_with_many_name_collisions() {
     let stack = |number| {
         let stack = format!("s{number}");
         let rule = format!("routers.same.rule=Host(`{stack}`)");

@@ -5,7 +5,7 @@ use super::*;
 const USERS: &str = "basicauth.users=a:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=";
 
 #[test]
-fn only_who_asks_is_reachable() {
+fn only_enabled_services_are_reachable() {
     let rule = "traefik.http.routers.a.rule=PathPrefix(`/`)";
     let port = "traefik.http.services.a.loadbalancer.server.port=80";
     for lines in [
@@ -50,18 +50,18 @@ fn a_router_is_enough_unless_the_gateway_is_strict() {
         assert_eq!(with("false", &[rule, port, label]).0, "", "{label}");
     }
     // A middleware needs no traefik.enable either.
-    let lent = |lines: &[&str]| {
+    let route_with = |lines: &[&str]| {
         let user = web("b", &["routers.b.middlewares=small"]);
         let table = table(&["skep.gateway.strict=false"], vec![service("a", lines), user]);
         describe_route(&table, &get("http://b/"))
     };
     let middleware = "traefik.http.middlewares.small.compress=true";
-    assert_eq!(lent(&[middleware]), "b");
-    assert_eq!(lent(&[middleware, "traefik.enable=false"]), "closed b");
+    assert_eq!(route_with(&[middleware]), "b");
+    assert_eq!(route_with(&[middleware, "traefik.enable=false"]), "closed b");
 }
 
 #[test]
-fn a_host_that_is_longer_than_any_name_is_compared_with_no_rule() {
+fn overlong_host_matches_no_rule() {
     let table = table(&[], vec![web("a", &["routers.a.rule=HostRegexp(`^a+$`)"])]);
     let way_of = |length| describe_route(&table, &get(&format!("http://{}/", "a".repeat(length))));
     assert_eq!(way_of(253), "a");
@@ -69,7 +69,7 @@ fn a_host_that_is_longer_than_any_name_is_compared_with_no_rule() {
 }
 
 #[test]
-fn a_constraint_leaves_out_the_others() {
+fn constraint_excludes_other_services() {
     let with = |name: &str, label: &str| {
         let mut service = web(name, &[&format!("routers.{name}.rule=Host(`{name}.com`)")]);
         service
@@ -91,7 +91,7 @@ fn a_constraint_leaves_out_the_others() {
 }
 
 #[test]
-fn whatever_is_wrong_with_a_middleware_closes_the_route() {
+fn any_middleware_error_closes_route() {
     let wrong: [&[&str]; 8] = [
         &[],
         &["middlewares.auth.basicauth.users=ops:plain"],
@@ -127,7 +127,7 @@ fn whatever_is_wrong_with_a_middleware_closes_the_route() {
             panic!();
         };
         let reply = crate::core::test_util::reply(&mut router.chain.start(), &get("http://a.com/admin"));
-        assert_eq!(reply.status, 503, "also for who does not look at `closed`");
+        assert_eq!(reply.status, 503, "also if the caller ignores `closed`");
     }
 }
 
@@ -135,7 +135,7 @@ fn whatever_is_wrong_with_a_middleware_closes_the_route() {
 /// resolves paths as we do, but takes `/ADMIN`, `/%2Fadmin` and `/x/..%2fadmin` for other paths: they go to
 /// the open router there.
 #[test]
-fn no_spelling_of_a_path_gets_around_a_password() {
+fn path_variants_do_not_bypass_auth() {
     let shop = web(
         "shop",
         &[
@@ -201,7 +201,7 @@ fn no_spelling_of_a_path_gets_around_a_password() {
 
 /// In Traefik, the open router takes `/ADMIN`: it is not `/admin`.
 #[test]
-fn a_negated_path_leaves_out_every_spelling() {
+fn negated_path_excludes_every_variant() {
     let shop = web(
         "shop",
         &[
@@ -224,7 +224,7 @@ fn a_negated_path_leaves_out_every_spelling() {
 
 /// In Traefik, http://a.com/admin is open here.
 #[test]
-fn plain_http_does_not_get_around_a_password() {
+fn plain_http_does_not_bypass_auth() {
     let shop = |name: &str| {
         web(
             "shop",
@@ -247,7 +247,7 @@ fn plain_http_does_not_get_around_a_password() {
 }
 
 #[test]
-fn of_two_equal_rules_the_guarded_one_counts() {
+fn guarded_router_wins_tie() {
     let guarded = web(
         "z",
         &[
@@ -261,7 +261,7 @@ fn of_two_equal_rules_the_guarded_one_counts() {
 }
 
 #[test]
-fn pages_of_traefik_expose_nothing() {
+fn traefik_internal_services_expose_nothing() {
     let with = |service: &str, more: &[&str]| {
         let service = format!("routers.api.service={service}");
         let api = web(

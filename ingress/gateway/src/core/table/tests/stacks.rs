@@ -125,7 +125,7 @@ fn a_name_of_an_entry_point_is_enough_for_tls() {
 
 /// Traefik v2's syntax, and a redirect from www by pattern. In a Compose file, `$` is `$$`.
 #[test]
-fn several_names_lead_to_one_shop() {
+fn several_hosts_route_to_one_service() {
     let table = table(
         &[],
         vec![service(
@@ -236,7 +236,7 @@ fn a_login_page_guards_other_stacks() {
     assert_eq!(
         status(&with, &get("https://whoami.example.com")),
         0,
-        "the login page is asked"
+        "the auth service is queried"
     );
 }
 
@@ -372,7 +372,7 @@ fn error_pages_come_from_a_service_of_their_own() {
 
 /// Security headers, a redirect for calendars, and a limited network for the administration.
 #[test]
-fn a_cloud_has_headers_and_a_part_for_few() {
+fn cloud_stack_has_headers_and_restricted_path() {
     let table = table(
         &[],
         vec![service(
@@ -427,7 +427,7 @@ fn a_cloud_has_headers_and_a_part_for_few() {
 }
 
 #[test]
-fn a_stack_for_v1_is_told_what_to_write() {
+fn v1_stack_gets_migration_hints() {
     let old = service(
         "old_web",
         &[
@@ -462,14 +462,14 @@ fn a_label_cannot_order_a_wildcard() {
             ],
         )],
     );
-    let wanted: Vec<_> = table
+    let tls_hosts: Vec<_> = table
         .hosts_with_tls()
         .into_iter()
-        .map(|wanted| (wanted.names, wanted.others))
+        .map(|tls_hosts| (tls_hosts.names, tls_hosts.others))
         .collect();
     let texts = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(
-        wanted,
+        tls_hosts,
         [
             (texts(&["example.com"]), texts(&["*.example.com"])),
             (texts(&[]), texts(&["intranet", "192.0.2.1"]))

@@ -83,10 +83,10 @@ impl Cost {
         if let Some(counter) = &mut counter {
             counter.enable().expect("a counter starts");
         }
-        let took = run();
-        let counted = counter.map(|mut counter| counter.read().expect("a counter tells"));
+        let elapsed = run();
+        let counted = counter.map(|mut counter| counter.read().expect("read the counter"));
         Self {
-            ns: took.as_secs_f64() * 1e9,
+            ns: elapsed.as_secs_f64() * 1e9,
             instructions: counted.map(|count| count as f64 / f64::from(repeat)),
         }
     }
@@ -183,7 +183,7 @@ impl Bench {
     fn sent(&mut self, packets: &Packets, ports: (u16, u16), repeat: u32) -> Cost {
         let counted = |bench: &mut Self| bench.lab.nodes[0].with(|d| d.counters()).expect("counters");
         let before = counted(self);
-        let price = self.run(packets.program.name(), packets, ports, repeat);
+        let cost = self.run(packets.program.name(), packets, ports, repeat);
         let after = counted(self);
         let drops = self.lab.nodes[0].with(|d| d.drops()).expect("drops");
         assert_eq!(
@@ -192,7 +192,7 @@ impl Bench {
             "{}: {drops:?}",
             packets.name
         );
-        price
+        cost
     }
 
     /// What a packet costs in the program itself.
@@ -243,7 +243,7 @@ fn introduce(bench: &mut Bench, open: &Packets) {
 fn accept(lab: &Lab, source_port: u16) -> Packets {
     let task = lab.containers[1].endpoints[1].local.expect("a local endpoint");
     Packets {
-        name: "answer",
+        name: "reply",
         program: Program::Container,
         ifindex: task.ifindex,
         frame: Frame {
@@ -388,8 +388,8 @@ fn kinds(lab: &Lab) -> Vec<Packets> {
 
 /// Returns the replies of the tasks behind the two VIPs.
 fn vip_replies(lab: &Lab) -> [Packets; 2] {
-    let answer = |task, program, ifindex, from_node| Packets {
-        name: "answer",
+    let reply = |task, program, ifindex, from_node| Packets {
+        name: "reply",
         program,
         ifindex,
         frame: Frame {
@@ -402,21 +402,21 @@ fn vip_replies(lab: &Lab) -> [Packets; 2] {
     let neighbour = lab.containers[1].endpoints[0].local.expect("a local endpoint");
     let vxlan = lab.nodes[0].config.vxlan_ifindex;
     [
-        answer(NEIGHBOUR, Program::Container, neighbour.ifindex, None),
-        answer(FAR, Program::Overlay, vxlan, Some(APP)),
+        reply(NEIGHBOUR, Program::Container, neighbour.ifindex, None),
+        reply(FAR, Program::Overlay, vxlan, Some(APP)),
     ]
 }
 
 #[test]
 #[ignore = "a measurement of half a minute: `cargo xtask bench net` reads it"]
-fn what_a_packet_costs() {
+fn packet_cost() {
     let services = SERVICES.into_iter().take(size(SERVICES.len(), 1));
     let mut benches: Vec<Bench> = services.map(Bench::new).collect();
     for bench in &mut benches {
         let kinds = kinds(&bench.lab);
-        let answers = vip_replies(&bench.lab);
-        bench.establish(&kinds[2], &answers[0]);
-        bench.establish(&kinds[3], &answers[1]);
+        let replies = vip_replies(&bench.lab);
+        bench.establish(&kinds[2], &replies[0]);
+        bench.establish(&kinds[3], &replies[1]);
         introduce(bench, &kinds[6]);
         bench.establish(&kinds[8], &accept(&bench.lab, PORT_ESTABLISHED));
     }
@@ -439,12 +439,12 @@ const WATCHED: u32 = 100_000;
 
 #[test]
 #[ignore = "a measurement of a minute: `cargo xtask bench net` reads it"]
-fn what_watching_costs() {
+fn flow_monitor_cost() {
     let mut bench = Bench::new(SERVICES[0]);
     let kinds = kinds(&bench.lab);
-    let answers = vip_replies(&bench.lab);
-    bench.establish(&kinds[2], &answers[0]);
-    bench.establish(&kinds[3], &answers[1]);
+    let replies = vip_replies(&bench.lab);
+    bench.establish(&kinds[2], &replies[0]);
+    bench.establish(&kinds[3], &replies[1]);
     introduce(&mut bench, &kinds[6]);
     for packets in &kinds {
         for _ in 0..size(5 * ROUNDS, 1) {

@@ -22,12 +22,12 @@ use tokio::net::UnixListener;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 
-const VARIABLE: &str = "SKEP_GATEWAY_STAGE";
+const CONFIG_ENV: &str = "SKEP_GATEWAY_FIXTURE";
 
 /// The settings of a gateway's processes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Setting {
-    pub folder: PathBuf,
+pub struct Config {
+    pub dir: PathBuf,
     pub http: u16,
     pub https: u16,
     /// The limit for one client.
@@ -38,22 +38,22 @@ pub struct Setting {
     pub memory: Option<u64>,
 }
 
-pub struct Stage {
-    pub setting: Setting,
-    pub folder: TempDir,
+pub struct Fixture {
+    pub config: Config,
+    pub dir: TempDir,
     supervisor: Child,
     feed: watch::Sender<Feed>,
-    answers: mpsc::UnboundedReceiver<Value>,
+    reports: mpsc::UnboundedReceiver<Value>,
     /// What all workers reported. Each connection to a worker has a handle of it.
     counted: Arc<Mutex<Vec<RouterCounts>>>,
 }
 
-impl Setting {
-    pub fn new() -> Setting {
+impl Config {
+    pub fn new() -> Config {
         let http = free_address().port();
         let https = free_address().port();
-        Setting {
-            folder: PathBuf::new(),
+        Config {
+            dir: PathBuf::new(),
             http,
             https,
             connections: 1000,
@@ -62,18 +62,18 @@ impl Setting {
         }
     }
 
-    pub fn inherited() -> Option<Setting> {
-        std::env::var(VARIABLE)
+    pub fn inherited() -> Option<Config> {
+        std::env::var(CONFIG_ENV)
             .ok()
             .map(|text| serde_json::from_str(&text).unwrap())
     }
 
     pub fn supervisor(&self) -> supervisor::Options {
-        let arguments = ["stage::worker", "--exact", "--ignored", "--nocapture"];
+        let arguments = ["fixture::worker", "--exact", "--ignored", "--nocapture"];
         supervisor::Options {
             http: self.http,
             https: self.https,
-            program: self.folder.join("program"),
+            program: self.dir.join("program"),
             arguments: arguments.map(Into::into).into(),
         }
     }
@@ -84,7 +84,7 @@ impl Setting {
             (times.head, times.idle, times.stall) = (max_wait, max_wait, max_wait);
         }
         worker::Options {
-            feed: self.folder.join("feed.sock"),
+            feed: self.dir.join("feed.sock"),
             max_connections_per_client: self.connections,
             memory: self.memory,
             timeouts: times,
@@ -93,48 +93,48 @@ impl Setting {
     }
 }
 
-impl Stage {
-    pub async fn new(feed: Feed) -> Stage {
-        Stage::with(Setting::new(), feed).await
+impl Fixture {
+    pub async fn new(feed: Feed) -> Fixture {
+        Fixture::with(Config::new(), feed).await
     }
 
     /// Returns once the gateway has applied the feed.
-    pub async fn with(mut setting: Setting, feed: Feed) -> Stage {
-        let folder = tempfile::tempdir().unwrap();
-        setting.folder = folder.path().to_owned();
-        install(folder.path());
-        let listener = UnixListener::bind(folder.path().join("feed.sock")).unwrap();
-        let (feed, told) = watch::channel(feed);
-        let (answer, answers) = mpsc::unbounded_channel();
+    pub async fn with(mut config: Config, feed: Feed) -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
+        config.dir = dir.path().to_owned();
+        install(dir.path());
+        let listener = UnixListener::bind(dir.path().join("feed.sock")).unwrap();
+        let (feed, feed_receiver) = watch::channel(feed);
+        let (report_sender, reports) = mpsc::unbounded_channel();
         let counted = Arc::new(Mutex::new(Vec::new()));
         let counters = counted.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (reader, writer) = stream.into_split();
-                tokio::spawn(write_feeds(writer, told.clone()));
-                tokio::spawn(read_reports(reader, answer.clone(), counters.clone()));
+                tokio::spawn(write_feeds(writer, feed_receiver.clone()));
+                tokio::spawn(read_reports(reader, report_sender.clone(), counters.clone()));
             }
         });
         let supervisor = Command::new(std::env::current_exe().unwrap())
-            .args(["stage::supervisor", "--exact", "--ignored", "--nocapture"])
-            .env(VARIABLE, serde_json::to_string(&setting).unwrap())
+            .args(["fixture::supervisor", "--exact", "--ignored", "--nocapture"])
+            .env(CONFIG_ENV, serde_json::to_string(&config).unwrap())
             // The program `skep` sets the same for itself.
             .env("MALLOC_ARENA_MAX", "2")
             .stdin(Stdio::null())
-            .stdout(File::create(folder.path().join("stdout")).unwrap())
-            .stderr(File::create(folder.path().join("stderr")).unwrap())
+            .stdout(File::create(dir.path().join("stdout")).unwrap())
+            .stderr(File::create(dir.path().join("stderr")).unwrap())
             .spawn()
             .unwrap();
-        let mut stage = Stage {
-            setting,
-            folder,
+        let mut fixture = Fixture {
+            config,
+            dir,
             supervisor,
             feed,
-            answers,
+            reports,
             counted,
         };
-        assert_eq!(stage.next_report().await["applied"], true);
-        stage
+        assert_eq!(fixture.next_report().await["applied"], true);
+        fixture
     }
 
     /// Sends a new feed to the gateway, and returns its report.
@@ -147,17 +147,17 @@ impl Stage {
     pub async fn next_report(&mut self) -> Value {
         tokio::select! {
             biased;
-            answer = self.answers.recv() => answer.unwrap(),
+            report = self.reports.recv() => report.unwrap(),
             () = until(|| self.supervisor.try_wait().unwrap().is_some()) => panic!("the gateway has ended"),
         }
     }
 
     pub fn http(&self) -> (&'static str, u16) {
-        ("127.0.0.1", self.setting.http)
+        ("127.0.0.1", self.config.http)
     }
 
     pub fn https(&self) -> (&'static str, u16) {
-        ("127.0.0.1", self.setting.https)
+        ("127.0.0.1", self.config.https)
     }
 
     /// Process ids of its workers, oldest first.
@@ -180,12 +180,12 @@ impl Stage {
 
     /// What the gateway has written to its standard output: the access log.
     pub fn output(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("stdout")).unwrap()
+        std::fs::read_to_string(self.dir.path().join("stdout")).unwrap()
     }
 
     /// What the gateway has written to its standard error.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("stderr")).unwrap_or_default()
     }
 
     /// Returns all requests that the gateway reported, by router. Call this after the gateway has exited.
@@ -201,17 +201,17 @@ impl Stage {
 
     /// Puts another version of the program in place.
     pub fn upgrade(&self) {
-        install(self.folder.path());
+        install(self.dir.path());
     }
 
-    /// Asks the gateway to end, as `docker stop` does, and waits for that.
+    /// Stops the gateway, as `docker stop` does, and waits for its exit.
     pub async fn stop(&mut self) {
         kill(Pid::from_raw(self.supervisor.id().cast_signed()), Signal::SIGTERM).unwrap();
         until(|| self.supervisor.try_wait().unwrap().is_some()).await;
     }
 }
 
-impl Drop for Stage {
+impl Drop for Fixture {
     fn drop(&mut self) {
         // Workers end when their supervisor does, but not before their connections.
         for worker in self.workers() {
@@ -258,32 +258,32 @@ async fn write_feeds(mut writer: OwnedWriteHalf, mut feed: watch::Receiver<Feed>
 
 async fn read_reports(
     reader: OwnedReadHalf,
-    response: mpsc::UnboundedSender<Value>,
+    reports: mpsc::UnboundedSender<Value>,
     counted: Arc<Mutex<Vec<RouterCounts>>>,
 ) {
     let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let word: GatewayMessage = serde_json::from_str(&line).unwrap();
-        counted.lock().extend(word.counted);
-        if word.applied && response.send(serde_json::from_str(&line).unwrap()).is_err() {
+        let message: GatewayMessage = serde_json::from_str(&line).unwrap();
+        counted.lock().extend(message.counted);
+        if message.applied && reports.send(serde_json::from_str(&line).unwrap()).is_err() {
             return;
         }
     }
 }
 
 #[test]
-#[ignore = "no test: the process that `Stage` starts"]
+#[ignore = "no test: the process that `Fixture` starts"]
 fn supervisor() {
-    if let Some(setting) = Setting::inherited() {
-        run(supervisor::supervise(setting.supervisor()));
+    if let Some(config) = Config::inherited() {
+        run(supervisor::supervise(config.supervisor()));
     }
 }
 
 #[test]
 #[ignore = "no test: the process that the supervisor starts"]
 fn worker() {
-    if let Some(setting) = Setting::inherited() {
-        run(worker::run(setting.worker()));
+    if let Some(config) = Config::inherited() {
+        run(worker::run(config.worker()));
     }
 }
 
