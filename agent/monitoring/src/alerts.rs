@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use skep_api::{ApiError, fetch_node_usage};
 use skep_host::error_format::chain;
-use skep_manager::leader_jobs::run_while_leader;
+use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
 use skep_model::{Change, PayloadKind, UpdatePayload};
@@ -48,10 +48,7 @@ const MAX_CONCURRENT_QUERIES: usize = 16;
 
 /// Sends alerts whenever this node is the leader. Never returns.
 pub async fn run(host_context: HostContext, node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>) {
-    run_while_leader(&node_id, manager, |manager| {
-        run_as_leader(&host_context, &node_id, manager)
-    })
-    .await;
+    run_while_leader(manager, |manager| run_as_leader(&host_context, &node_id, manager)).await;
 }
 
 /// Sends alerts until the manager stops. While alerts are off, only waits for them to be turned on.

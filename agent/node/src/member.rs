@@ -214,11 +214,7 @@ impl Member {
             },
         ));
         let clock = &context.clock;
-        self.spawn(skep_acme::run(
-            channels.node_id.clone(),
-            manager.clone(),
-            clock.clone(),
-        ));
+        self.spawn(skep_acme::run(manager.clone(), clock.clone()));
         self.spawn(alerts::run(
             context.host_context(),
             channels.node_id.clone(),

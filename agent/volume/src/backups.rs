@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::leader_jobs::run_while_leader;
+use skep_manager::run_while_leader;
 use skep_manager::{Clock, Manager};
 use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
@@ -54,7 +54,7 @@ const MAX_REPORT_CHARS: usize = 1500;
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
     let start_due = |manager| start_due(manager, context.clock.clone());
-    let leading = run_while_leader(&context.node_id, context.manager.clone(), start_due);
+    let leading = run_while_leader(context.manager.clone(), start_due);
     let store = Store::new(&context);
     let start = |assignment| run_job(Job::new(&context, assignment));
     tokio::join!(

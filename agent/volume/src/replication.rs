@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::leader_jobs::run_while_leader;
+use skep_manager::run_while_leader;
 use skep_manager::{Clock, Manager};
 use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
@@ -49,7 +49,7 @@ const MAX_ERROR_CHARS: usize = 1000;
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext, listener: Listener) {
     let decide = |manager| run_planner(manager, context.clock.clone());
-    let leading = run_while_leader(&context.node_id, context.manager.clone(), decide);
+    let leading = run_while_leader(context.manager.clone(), decide);
     let standby_store = &StandbyStore::new(Store::new(&context), context.cluster_id.clone());
     let start = |generation, assignment| {
         run_replication(

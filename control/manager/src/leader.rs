@@ -27,6 +27,7 @@ pub mod ban_expiry;
 pub mod clock_skew;
 pub mod commit_broadcast;
 pub mod dispatcher;
+pub mod jobs;
 pub mod joins;
 pub mod liveness;
 mod log;
@@ -48,7 +49,7 @@ pub mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::raft::group::Group;
@@ -71,19 +72,23 @@ pub struct LeaderRunner {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
     events: Arc<Mutex<mpsc::Receiver<NodeEvent>>>,
+    /// Whether the loops run, and the leader lease is valid. [`jobs`] need the lease, because they act outside
+    /// the swarm.
+    pub is_leading: watch::Sender<bool>,
     pub dispatcher: Arc<Dispatcher>,
     pub members: Arc<Members>,
     pub joins: Arc<Joins>,
     pub audit: Arc<Audit>,
 }
 
-/// Ends the sessions of a term on drop, even if the manager stops during the term. Otherwise a session
-/// blocked on the report queue would keep the stopped manager in memory forever.
-struct SessionsGuard<'a>(&'a Dispatcher);
+/// Ends the sessions and jobs of a term on drop, even if the manager stops during the term. Otherwise a
+/// session blocked on the report queue would keep the stopped manager in memory forever.
+struct TermGuard<'a>(&'a LeaderRunner);
 
-impl Drop for SessionsGuard<'_> {
+impl Drop for TermGuard<'_> {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.is_leading.send_replace(false);
+        self.0.dispatcher.end();
     }
 }
 
@@ -101,6 +106,7 @@ impl LeaderRunner {
             joins: Arc::new(Joins::new(group.clone(), heartbeats, members.clone())),
             audit: Arc::new(Audit::new(proposer.clone(), members.clone())),
             events: Arc::new(Mutex::new(events)),
+            is_leading: watch::Sender::new(false),
             group,
             proposer,
             dispatcher,
@@ -127,11 +133,12 @@ impl LeaderRunner {
             }
             tracing::info!(raft_id = own, "this manager leads");
             self.dispatcher.begin(&mut *self.events.lock().await);
-            let sessions = SessionsGuard(&self.dispatcher);
+            let term = TermGuard(&self);
             let mut loops = self.start_loops();
+            self.is_leading.send_replace(true);
             self.wait_for_leadership_loss().await;
             loops.shutdown().await;
-            drop(sessions);
+            drop(term);
             tracing::info!(raft_id = own, "this manager no longer leads");
         }
     }
@@ -166,6 +173,9 @@ impl LeaderRunner {
             if !self.group.has_quorum_within(QUORUM_LOSS_TIMEOUT) {
                 return;
             }
+            let has_lease = self.group.is_leader();
+            self.is_leading
+                .send_if_modified(|is_leading| std::mem::replace(is_leading, has_lease) != has_lease);
         }
     }
 }

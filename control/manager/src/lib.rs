@@ -18,7 +18,6 @@ mod clock;
 #[cfg(test)]
 mod fuzz;
 mod leader;
-pub mod leader_jobs;
 mod manager;
 mod node_requests;
 mod raft;
@@ -45,6 +44,7 @@ pub use rpc::byte_stream::ByteStream;
 pub use rpc::peer_tls::{accept_peer, connect_peer};
 
 // A running manager.
+pub use leader::jobs::run_while_leader;
 pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
 pub use raft::group::{Leader, LogStats};

@@ -33,6 +33,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// Watches the current leader. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
+    /// Watches whether this manager is the leader, and has applied all entries of earlier leaders.
+    fn is_leading(&self) -> watch::Receiver<bool>;
     /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if
     /// this manager is not the leader.
     fn applied_indexes(&self) -> BTreeMap<String, u64>;
@@ -92,6 +94,7 @@ pub struct LocalManager {
     pub node_requests: Arc<NodeRequests>,
     pub dispatcher: Arc<Dispatcher>,
     pub leader: watch::Receiver<Option<Leader>>,
+    pub is_leading: watch::Receiver<bool>,
     pub started_at: Instant,
 }
 
@@ -103,6 +106,10 @@ impl ManagerApi for LocalManager {
 
     fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.leader.clone()
+    }
+
+    fn is_leading(&self) -> watch::Receiver<bool> {
+        self.is_leading.clone()
     }
 
     fn applied_indexes(&self) -> BTreeMap<String, u64> {

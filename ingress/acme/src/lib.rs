@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::leader_jobs::run_while_leader;
+use skep_manager::run_while_leader;
 use skep_manager::{Clock, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -29,8 +29,8 @@ pub mod io;
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Manages certificates whenever this node is the leader. Never returns.
-pub async fn run(node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>, clock: Clock) {
-    run_while_leader(&node_id, manager, |manager| {
+pub async fn run(manager: watch::Receiver<Option<Arc<Manager>>>, clock: Clock) {
+    run_while_leader(manager, |manager| {
         reconcile_loop(Controller::new(manager, clock.clone()))
     })
     .await;

@@ -33,7 +33,6 @@ const HTTPS: u16 = 5001;
 pub struct Fixture {
     pub clock: Clock,
     acme: Option<AcmeServer>,
-    node_id: String,
     manager: watch::Sender<Option<Arc<Manager>>>,
     desired: watch::Receiver<DesiredState>,
     held: watch::Sender<bool>,
@@ -91,10 +90,9 @@ impl Fixture {
         let roots = acme.roots().to_string();
         let url = acme.url();
         let fixture = Fixture {
-            leader: tokio::spawn(run(identity.node_id.clone(), manager.subscribe(), clock.clone())),
+            leader: tokio::spawn(run(manager.subscribe(), clock.clone())),
             clock,
             acme: Some(acme),
-            node_id: identity.node_id,
             manager,
             desired: desired_rx,
             held,
@@ -179,11 +177,7 @@ impl Fixture {
     /// Replaces the leader. The new leader has none of the old one's in-memory state.
     pub fn change_leader(&mut self) {
         self.leader.abort();
-        self.leader = tokio::spawn(run(
-            self.node_id.clone(),
-            self.manager.subscribe(),
-            self.clock.clone(),
-        ));
+        self.leader = tokio::spawn(run(self.manager.subscribe(), self.clock.clone()));
     }
 
     pub fn server(&self) -> &AcmeServer {

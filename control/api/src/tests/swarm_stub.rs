@@ -230,6 +230,10 @@ impl ManagerApi for SwarmStub {
         self.leader.subscribe()
     }
 
+    fn is_leading(&self) -> watch::Receiver<bool> {
+        unreachable!("the API runs no leader jobs")
+    }
+
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         if self.no_quorum.load(Ordering::Relaxed) {
             return Err(ControlError::NoLeader);

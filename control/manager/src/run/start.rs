@@ -238,6 +238,7 @@ pub(super) async fn assemble_on(
         node_requests,
         dispatcher: leader_runner.dispatcher.clone(),
         leader: group.leader(),
+        is_leading: leader_runner.is_leading.subscribe(),
         started_at: Instant::now(),
     });
     let stop = CancellationToken::new();
