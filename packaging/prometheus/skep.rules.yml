@@ -21,7 +21,7 @@ groups:
             that are not. If they will not return, see docs/guides/disaster-recovery.md.
       - alert: SkepManagersAtTheLimit
         expr: >-
-          max(skep_managers_spare) == 0 and max(skep_managers_answering) < max(skep_managers) and max(skep_raft_has_leader) == 1
+          max(skep_managers_spare) == 0 and max(skep_managers_reachable) < max(skep_managers) and max(skep_raft_has_leader) == 1
         for: 2m
         labels: {severity: critical}
         annotations:

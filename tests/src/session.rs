@@ -213,8 +213,8 @@ pub struct AvailabilityReport {
     pub gap_began_unix_ms: u128,
     /// All gaps of 20 ms or more.
     pub gaps: Vec<Gap>,
-    pub asked: u32,
-    pub answered: u32,
+    pub sent: u32,
+    pub received: u32,
     /// The number of requests that were rejected by ICMP.
     pub refused: u32,
 }
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn gaps_are_split_by_time_window() {
-        let line = r#"{"longest_gap_ms":900,"gap_began_unix_ms":3000,"gaps":[[100,50],[990,380],[3000,900]],"asked":9,"answered":9,"refused":0}"#;
+        let line = r#"{"longest_gap_ms":900,"gap_began_unix_ms":3000,"gaps":[[100,50],[990,380],[3000,900]],"sent":9,"received":9,"refused":0}"#;
         let report: AvailabilityReport = parse(line).unwrap();
         assert_eq!(report.gaps[1], Gap(990, 380));
         assert_eq!(report.longest_over(1000, 1400), (380, 900));

@@ -213,7 +213,7 @@ fn sessions_survive_and_measure_a_pause(cluster: &Cluster) -> Result<()> {
     let report = probe.context("the node was not paused")?.finish()?;
     ensure!(connects.failed == 0 && connects.connects == 200, "{connects:?}");
     ensure!(
-        report.longest_gap_ms > 350 && report.answered == report.asked,
+        report.longest_gap_ms > 350 && report.received == report.sent,
         "{report:?}"
     );
     for (sessions, (kind, count)) in sessions.into_iter().zip(kinds) {

@@ -4,4 +4,4 @@ pub mod allowlist;
 pub mod assets;
 pub mod redact;
 pub mod token;
-pub mod update;
+pub mod update_policy;

@@ -1,7 +1,7 @@
 //! `skep doctor`: finds problems that stop or slow down this node, and says how to fix each one. This file
 //! defines the command's options and exit codes, and the ports that must be open. `core/` has the checks, and
-//! `agent/node/src/daemon/findings.rs` adds the running agent's findings. `docs/reference/troubleshooting.md`
-//! explains each finding.
+//! `agent/node/src/daemon/node_problems.rs` adds the running agent's findings.
+//! `docs/reference/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

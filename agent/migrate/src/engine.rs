@@ -14,11 +14,11 @@ mod progress;
 mod prune_holds;
 mod rescue;
 mod retry;
+mod reverse_sync;
 mod shared_steps;
 mod swarm_dir_backup;
 mod undo;
 mod verify;
-mod write_back;
 
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ pub enum MigrateCommand {
     Plan {
         /// A manager's /var/lib/docker/swarm, or a copy of it [default: that of this host]
         #[arg(value_name = "DIR")]
-        folder: Option<PathBuf>,
+        dir: Option<PathBuf>,
         #[command(flatten)]
         source: SourceOptions,
         #[command(flatten)]
@@ -79,7 +79,7 @@ pub enum MigrateCommand {
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
         /// The old node whose place this host takes, by name or id [default: the node with this host's name,
         /// else none]
         #[arg(long = "as", value_name = "NODE")]
@@ -114,16 +114,12 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             | MigrateCommand::Rescue { .. }
             | MigrateCommand::Leave { .. }
             | MigrateCommand::Release { .. }
-            | MigrateCommand::Plan { folder: Some(_), .. }
+            | MigrateCommand::Plan { dir: Some(_), .. }
     ) {
         ensure_no_foreign_migration().await?;
     }
     match command {
-        MigrateCommand::Plan {
-            folder,
-            source,
-            reach,
-        } => plan(folder, source, reach).await,
+        MigrateCommand::Plan { dir, source, reach } => plan(dir, source, reach).await,
         MigrateCommand::Run {
             host,
             reach,
@@ -157,12 +153,12 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             }
         }
         MigrateCommand::Rescue {
-            folder,
+            dir,
             node,
             source,
             consent,
             addresses,
-        } => rescue::run(folder, node, source, consent, addresses).await,
+        } => rescue::run(dir, node, source, consent, addresses).await,
         MigrateCommand::Leave { yes } => rescue::leave(yes).await,
         MigrateCommand::Release { yes } => rescue::release(yes).await,
     }

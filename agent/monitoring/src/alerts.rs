@@ -213,7 +213,7 @@ pub async fn send_test(manager: &Manager, node_id: &str) -> Result<AlertTest, Ap
     let node = state.nodes.get(node_id).map_or(node_id, |node| node_name(node));
     let server = host(&webhook.url).unwrap_or_default();
     match io::post(&webhook, &test_message(swarm, node)).await {
-        Ok(answer) => Ok(AlertTest { server, answer }),
+        Ok(response) => Ok(AlertTest { server, response }),
         Err(error) => Err(refused(502, format!("{server}: {}", chain(&error)))),
     }
 }

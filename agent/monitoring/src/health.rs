@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_acme::core::desired::routing_table;
+use skep_acme::core::domain_sets::routing_table;
 use skep_acme::core::inventory::{Inventory, ParseCache, read_inventory};
 use skep_acme::core::names::title;
 use skep_gateway::core::table::Table;

@@ -1,12 +1,12 @@
-//! The rules of the node's network. The files in `core/` decide which tasks get connections (`tables.rs`),
-//! and define the firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers
-//! (`driver_records.rs`) and the WireGuard keys (`tunnel.rs`).
+//! The rules of the node's network. The files in `core/` decide which tasks get connections
+//! (`datapath_tables.rs`), and define the firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of
+//! containers (`driver_records.rs`) and the WireGuard keys (`tunnel.rs`).
 //!
 //! All functions are pure: they use no clock, socket or file.
 //!
 //! In reading order:
 //! - [`driver_records`]: the driver's saved state, and the checks of Docker's requests.
-//! - [`ports`]: the published ports of the swarm.
+//! - [`published_ports`]: the published ports of the swarm.
 //! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
 //! - [`host_ports`]: the ports that single containers publish.
 //! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
@@ -24,7 +24,7 @@
 //! - [`connectivity`]: finds broken paths to other nodes.
 //! - [`router_containers`]: the containers that route for other networks.
 //! - [`policy`]: compiles isolation, and ingress and egress rules.
-//! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
+//! - [`datapath_tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
 //! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
 //! - [`floating_ips`]: chooses the interface for each floating IP.
@@ -44,6 +44,7 @@ pub(crate) mod bridges;
 pub mod connectivity;
 pub mod constants;
 pub(crate) mod container_rules;
+pub(crate) mod datapath_tables;
 pub(crate) mod deny_list;
 pub(crate) mod dns_rate_limit;
 pub mod dns_records;
@@ -61,16 +62,15 @@ pub mod links;
 pub mod peer_addresses;
 pub(crate) mod policy;
 pub mod port_forwarding;
-pub mod ports;
 pub(crate) mod probe_keys;
 pub mod problems;
 pub mod proc_net_tcp;
+pub mod published_ports;
 pub mod resolv_conf;
 pub(crate) mod router_containers;
 pub(crate) mod rule_loss;
 pub(crate) mod sample_rules;
 pub(crate) mod source_ports;
-pub(crate) mod tables;
 pub(crate) mod tool_errors;
 pub mod tunnel;
 pub(crate) mod uplinks;

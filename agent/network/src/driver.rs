@@ -24,19 +24,19 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::core::constants::{MIN_MTU_V6, RESOLVER};
+use crate::core::datapath_tables;
 use crate::core::driver_records::{
     Bridges, ConnectedEndpoint, DriverRecords, JoinPlan, JoinRecord, RequestError,
 };
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{Snapshot, network_mtu};
-use crate::core::ports::published_ports;
-use crate::core::tables;
+use crate::core::published_ports::published_ports;
+use crate::io::driver_records_file::RecordsFile;
 use crate::io::host_ports::{HostPorts, PortError, PortRequest};
 use crate::io::links::{LinkError, Links};
 use crate::io::port_proxy::{Aliases, Proxy};
-use crate::io::records_file::RecordsFile;
 use crate::io::{container_sockets, sysctl};
-use crate::{DesiredNetworkState, default_routes, resolvers, tunnel};
+use crate::{DesiredNetworkState, container_dns, default_routes, tunnel};
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just
 /// after the driver.
@@ -79,7 +79,7 @@ pub struct DataPlaneHandle {
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
     pub tunnel: watch::Receiver<tunnel::State>,
-    pub resolvers: watch::Receiver<resolvers::Statuses>,
+    pub resolvers: watch::Receiver<container_dns::Statuses>,
 }
 
 /// A request to apply the current state. If that fails, the response is an error message for the user.
@@ -444,9 +444,9 @@ impl Driver {
             let local = locals.values().find(|local| local.address == address);
             let status = local.and_then(|local| statuses.borrow().get(&local.container).cloned());
             match status {
-                Some(resolvers::Status::Ready) => return Ok(()),
-                Some(resolvers::Status::Failed(error)) => return Err(DriverError::NotApplied(error)),
-                Some(resolvers::Status::Starting) | None => {}
+                Some(container_dns::Status::Ready) => return Ok(()),
+                Some(container_dns::Status::Failed(error)) => return Err(DriverError::NotApplied(error)),
+                Some(container_dns::Status::Starting) | None => {}
             }
             if statuses.changed().await.is_err() {
                 return Err(DriverError::NotApplied(
@@ -463,10 +463,10 @@ impl Driver {
         plan: &JoinPlan,
     ) -> Result<(), DriverError> {
         let assignments = plane.desired.borrow().assignments.clone();
-        let networks = tables::networks(&assignments);
+        let networks = datapath_tables::networks(&assignments);
         let mut mtu = *plane.mtu.borrow();
         if let Some(network) = networks.get(plan.network_id.as_str()) {
-            mtu = tables::container_mtu(network, mtu);
+            mtu = datapath_tables::container_mtu(network, mtu);
             if network.encrypted {
                 wait_for_tunnel(plane).await?;
             }

@@ -136,12 +136,12 @@ impl ZoneServer {
                 let status = server.status().borrow().clone();
                 ZoneServerStatus {
                     addresses: status.addresses.into_iter().collect(),
-                    obstacles: bind_errors(status.bind_errors.iter().map(Arc::as_ref)),
+                    errors: bind_errors(status.bind_errors.iter().map(Arc::as_ref)),
                 }
             }
             None => ZoneServerStatus {
                 addresses: Vec::new(),
-                obstacles: bind_errors(try_ports(&self.addresses).iter()),
+                errors: bind_errors(try_ports(&self.addresses).iter()),
             },
         }
     }

@@ -17,8 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::ingress_ipv6::{Backend, backends, ipv4_only_warnings, ipv6_refused_warning};
 use crate::core::links::Snapshot;
-use crate::core::ports::Port;
 use crate::core::problems::{Problem, Problems};
+use crate::core::published_ports::Port;
 use crate::io::container_sockets;
 use crate::io::links::Links;
 

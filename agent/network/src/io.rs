@@ -1,11 +1,12 @@
 //! The I/O of the node's network. The files in `io/` manage interfaces and routes (`links.rs`), run firewall
-//! commands (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`port_guard.rs`), and change
-//! kernel settings (`sysctl.rs`).
+//! commands (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`port_reservation.rs`), and
+//! change kernel settings (`sysctl.rs`).
 
 pub(crate) mod async_fd;
 pub(crate) mod connectivity_socket;
 pub mod container_sockets;
 pub(crate) mod default_route;
+pub(crate) mod driver_records_file;
 pub(crate) mod driver_socket;
 pub(crate) mod firewalld;
 pub(crate) mod host_ports;
@@ -16,10 +17,9 @@ pub mod nft;
 pub(crate) mod nft_events;
 pub mod policy_routes;
 pub mod port_forwarding_file;
-pub(crate) mod port_guard;
 pub(crate) mod port_owner;
 pub(crate) mod port_proxy;
-pub(crate) mod records_file;
+pub(crate) mod port_reservation;
 pub mod resolv_conf;
 pub mod sysctl;
 pub mod tool_error;

@@ -11,10 +11,11 @@
 //! - [`floating_ip`] puts floating IPs on interfaces, and moves them in clouds.
 //! - [`gateway`] configures this node's HTTP gateway.
 //! - [`tunnel`] maintains the WireGuard devices of encrypted networks.
-//! - [`resolvers`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
+//! - [`container_dns`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
 
 mod bridges;
 mod connectivity;
+mod container_dns;
 pub mod core;
 mod default_routes;
 mod deny_list;
@@ -34,9 +35,8 @@ mod inputs;
 pub mod io;
 mod local_networks;
 mod reconciler;
-mod remove;
-mod resolvers;
 mod start;
+mod teardown;
 mod tunnel;
 
 use std::collections::BTreeMap;
@@ -57,8 +57,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use driver::{Driver, DriverError};
 pub use error::NetworkError;
 pub use inputs::{DesiredNetworkState, NetworkConfig};
-pub use remove::{NetworkCleanup, remove_local_networks};
 pub use start::start;
+pub use teardown::{NetworkCleanup, remove_local_networks};
 
 use skep_docker::engine::Engine;
 use skep_host::error_format::chain;

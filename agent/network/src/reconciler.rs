@@ -1,6 +1,6 @@
 //! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in
-//! `skep status` such as "published port ... does not work on this node" come from here. `core/tables.rs`
-//! decides which tasks get connections.
+//! `skep status` such as "published port ... does not work on this node" come from here.
+//! `core/datapath_tables.rs` decides which tasks get connections.
 //!
 //! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks,
 //! the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port
@@ -28,17 +28,18 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
+use crate::container_dns::Resolvers;
 use crate::core::bridges::missing_aliases;
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::datapath_tables::{self, Inputs};
 use crate::core::deny_list::{DenyRules, DenyTable};
 use crate::core::driver_records::{Bridges, ConnectedEndpoint};
 use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
 use crate::core::floating_ips::{Placements, placements};
 use crate::core::links::{Snapshot, are_node_links_intact, overlay_mtu};
-use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::probe_keys::probe_keys;
 use crate::core::problems::{self, Problem, Problems};
-use crate::core::tables::{self, Inputs};
+use crate::core::published_ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::uplinks::{other_addresses, primary_addresses, reported_addresses, source_address, uplinks};
 use crate::core::{allow_lists, dns_records, peer_addresses, port_forwarding, source_ports};
 use crate::deny_list::DenyListWriter;
@@ -53,10 +54,9 @@ use crate::ingress_ipv6::IngressIpv6;
 use crate::io::links::NodeLinks;
 use crate::io::namespace::Namespace;
 use crate::io::port_forwarding_file::PortForwardingFile;
-use crate::io::port_guard::PortGuards;
+use crate::io::port_reservation::PortGuards;
 use crate::io::{nft, resolv_conf, sysctl};
-use crate::remove::remove_host_objects;
-use crate::resolvers::Resolvers;
+use crate::teardown::remove_host_objects;
 use crate::tunnel::State;
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError, external_dns, flow_cleanup, flow_routes};
 
@@ -385,7 +385,7 @@ impl NetworkReconciler {
             self_index: self.config.self_index,
             mtu,
         };
-        let mut built = tables::build(&inputs);
+        let mut built = datapath_tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
         built.tables.gwbridge = self.sync_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
@@ -428,7 +428,7 @@ impl NetworkReconciler {
         let attached = failed.try_for_each(|(ifindex, reason)| {
             self.handle_attach_failure(ifindex, reason, &locals, &snapshot, problems)
         });
-        let visible = tables::effective_assignments(&inputs);
+        let visible = datapath_tables::effective_assignments(&inputs);
         let dns = Arc::new(dns_records::table(&visible, &namespaces(&locals)));
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);

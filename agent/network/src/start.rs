@@ -15,6 +15,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::container_dns::Resolvers;
 use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
 use crate::deny_list::DenyListWriter;
@@ -32,11 +33,10 @@ use crate::gateway::io::socket;
 use crate::ingress_ipv6::IngressIpv6;
 use crate::io::links::Links;
 use crate::io::namespace::Namespace;
-use crate::io::port_guard::PortGuards;
+use crate::io::port_reservation::PortGuards;
 use crate::io::wireguard_key_file::KeyFile;
 use crate::io::{resolv_conf, sysctl};
 use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
-use crate::resolvers::Resolvers;
 use crate::{
     DNS_PORT, DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridges,
     connectivity, default_routes, external_dns, firewall_watcher, tunnel,

@@ -29,4 +29,4 @@ mod session;
 pub mod shutdown;
 pub mod socket_relay;
 pub mod state;
-mod state_store;
+mod state_dir_health;

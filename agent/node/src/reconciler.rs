@@ -26,7 +26,7 @@ use skep_model::TaskState;
 use skep_model::desired_state::DesiredState;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_volume::identity::prepare::Preparer;
-use skep_volume::local::store::Store;
+use skep_volume::local::data_dirs::Store;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};

@@ -22,7 +22,7 @@ use crate::io::seen_raft_index::SeenIndexFile;
 use crate::logs::LogStreamer;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::state::{ConditionReporter, MemberChannels, SessionStatus};
-use crate::state_store::Storage;
+use crate::state_dir_health::Storage;
 
 #[cfg(test)]
 mod tests;

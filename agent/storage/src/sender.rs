@@ -3,8 +3,8 @@
 mod delta;
 pub mod pass;
 pub mod session_runner;
-mod tracking;
 mod transfer;
+mod write_tracking;
 
 use std::path::Path;
 

@@ -4,8 +4,8 @@
 //!
 //! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs`
 //!   holds their shared context.
-//! - `requests.rs` handles the `skep volume` commands, and `other_swarms.rs` finds the volumes of a lost
-//!   swarm.
+//! - `backup_requests.rs` handles the `skep volume` commands, and `other_swarms.rs` finds the volumes of a
+//!   lost swarm.
 //! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does
 //!   the freeze (`freezer.rs`).
 //!
@@ -38,7 +38,7 @@ use tokio::time::sleep;
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use client::Work;

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 
 /// The time between two scans while all volumes are in place.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);

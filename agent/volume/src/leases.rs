@@ -27,7 +27,7 @@ use tokio::process::Child;
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 use crate::process::volume_command;
 use config::{Files, LeaseConfig, WatchdogConfig};
 

@@ -10,8 +10,9 @@
 //! | [`leases`] | fences the source before a standby takes over |
 //!
 //! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and
-//! [`freezer`]. [`requests`] handles the `skep volume` commands on a manager.
+//! [`freezer`]. [`backup_requests`] handles the `skep volume` commands on a manager.
 
+pub mod backup_requests;
 pub mod backups;
 mod context;
 mod error;
@@ -23,7 +24,6 @@ mod moves;
 mod process;
 pub mod replication;
 mod report;
-pub mod requests;
 mod task_set;
 #[cfg(test)]
 mod test_timeline;

@@ -1,8 +1,8 @@
 //! The volumes on this node: their paths, sizes and markers, and the renames that replace their data.
 
+pub mod data_dirs;
 pub mod inventory;
 pub(crate) mod marker;
 pub(crate) mod path_safety;
 pub(crate) mod paths;
-pub mod store;
 pub(crate) mod verify;

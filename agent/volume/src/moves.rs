@@ -3,8 +3,9 @@
 //! reports each task's status to the managers.
 //!
 //! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They do I/O only through
-//! `host.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/store.rs` for
-//! the data's paths, and the crate `skep-storage` for the copy itself. `local/inventory.rs` measures volumes.
+//! `host.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/data_dirs.rs`
+//! for the data's paths, and the crate `skep-storage` for the copy itself. `local/inventory.rs` measures
+//! volumes.
 //!
 //! An agent keeps no state of a move that it cannot reconstruct. After a restart, it resumes from the phase
 //! in its assignments and from the files on its disk.
@@ -19,7 +20,7 @@ use skep_model::{MoveAssignment, MoveStatus, ReportMove};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;

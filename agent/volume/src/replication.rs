@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;

@@ -18,7 +18,7 @@ use skep_orchestrator::labels::Scope;
 
 use crate::core::container::{self, EndpointRequest, NewAttachment, TASK_LABEL};
 use crate::core::engine_compat::{self, MULTIPLE_ENDPOINTS};
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::core::query::{Query, encode};
 use crate::daemon::{ApiError, Membership};
 use crate::io::engine::read_json_response;
@@ -265,7 +265,7 @@ pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String
     }
     match membership {
         Membership::Manager(_, manager) => {
-            let found = lookup(&manager, |state| find::network(state, reference)).await;
+            let found = lookup(&manager, |state| name_lookup::network(state, reference)).await;
             Ok(found.ok().map(|(_, network)| network.id.clone()))
         }
         _ => Ok(Some(reference.to_string())),

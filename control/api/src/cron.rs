@@ -12,7 +12,7 @@ use skep_orchestrator::cron_schedule::find_zone;
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
 use crate::swarm::set_labels;
@@ -83,7 +83,7 @@ fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
 pub async fn history(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     manager.barrier().await?;
-    let (state, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (state, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     let status = service.cron.as_ref().ok_or_else(|| bad_request(NO_SCHEDULE))?;
     let settings = settings(&swarm_labels(&state), &service.spec.labels).ok();
     let runs = status.runs.iter().rev();
@@ -96,7 +96,7 @@ pub async fn history(api: &Api, reference: &str) -> ApiResult {
 pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let StartRun { replace } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let (state, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (state, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     if service.cron.is_none() {
         return Err(bad_request(NO_SCHEDULE));
     }

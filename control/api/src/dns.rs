@@ -22,7 +22,7 @@ use crate::swarm::set_labels;
 use crate::{Api, remote_containers};
 
 /// The endpoint where a node reports the state of its DNS ports.
-const STATUS_ENDPOINT: &str = "dns/answering";
+const STATUS_ENDPOINT: &str = "dns/status";
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
@@ -48,7 +48,7 @@ async fn list(api: &Api) -> ApiResult {
 
 fn row((node, status): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer {
     let (addresses, problems) = match status {
-        Ok(status) => (status.addresses, status.obstacles),
+        Ok(status) => (status.addresses, status.errors),
         Err(error) => (Vec::new(), vec![error]),
     };
     ZoneServer {
@@ -71,7 +71,7 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
     for (node, status) in query_all_nodes(api, &state).await {
         let name = node_name(node);
         match status {
-            Ok(status) => taken.extend(status.obstacles.iter().map(|text| format!("{name}: {text}"))),
+            Ok(status) => taken.extend(status.errors.iter().map(|text| format!("{name}: {text}"))),
             Err(error) => unreachable.push(format!("{name}: {error}")),
         }
     }
@@ -85,7 +85,7 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
     set_labels(api, vec![(LABEL, Some(label))]).await?;
     ok(&ZoneAdded {
         zone: parse(&name).unwrap_or_default(),
-        not_asked: unreachable,
+        unchecked_nodes: unreachable,
     })
 }
 

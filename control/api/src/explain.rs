@@ -6,7 +6,7 @@ use skep_orchestrator::explain;
 use skep_orchestrator::state::{ClusterState, should_run};
 
 use crate::Api;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, ok};
 
@@ -14,11 +14,11 @@ use crate::response::{ApiResult, api_error, ok};
 /// name such as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let explanations = if let Ok(service) = find::service(&state, reference) {
+    let explanations = if let Ok(service) = name_lookup::service(&state, reference) {
         explain::service(&state, service, now())
     } else if let Some(task) = task_in_slot(&state, reference) {
         vec![explain::task(&state, task, now())]
-    } else if let Ok(task) = find::task(&state, reference) {
+    } else if let Ok(task) = name_lookup::task(&state, reference) {
         vec![explain::task(&state, task, now())]
     } else {
         let text =

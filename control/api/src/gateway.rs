@@ -71,12 +71,12 @@ fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
         "bound_middlewares": service.bound_middlewares,
         "bound_load_balancers": service.bound_load_balancers,
         "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
-        "obstacle": error,
+        "error": error,
     })
 }
 
 fn hosts(hosts: &BTreeMap<String, HostResolution>) -> Value {
-    let host_json = |host: &HostResolution| json!({"meant": host.display_names, "obstacle": host.error});
+    let host_json = |host: &HostResolution| json!({"display_names": host.display_names, "error": host.error});
     Value::Object(
         hosts
             .iter()

@@ -1,9 +1,9 @@
-//! Images that are in no registry. A manager resolves a service's tag in its own Engine, and copies the image to
-//! other nodes before the service changes. A failed transfer therefore stops no task. Also serves those nodes'
-//! side (`/skep/images`), and protects the images from `docker image prune`.
+//! Images that are in no registry. A manager resolves a service's tag in its own Engine, and copies the image
+//! to other nodes before the service changes. A failed transfer therefore stops no task. Also serves those
+//! nodes' side (`/skep/images`), and protects the images from `docker image prune`.
 //!
-//! `core/local_image.rs` decides which images are local, and `agent/node/src/images.rs` fetches an image for a
-//! task on any other node.
+//! `core/local_image.rs` decides which images are local, and `agent/node/src/images.rs` fetches an image for
+//! a task on any other node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use skep_orchestrator::local_image::{self, LABEL};
 use tokio::time::timeout;
 
 use crate::Api;
-use crate::core::find;
 use crate::core::image::is_reference;
 use crate::core::local_image::{Origin, Source, choose, may_be_built, previous, source, was_pulled};
+use crate::core::name_lookup;
 use crate::core::query::Query;
 use crate::daemon::ApiError;
 use crate::io::engine::read;
@@ -42,8 +42,8 @@ const MAX_STANDBY_ATTEMPTS: usize = 3;
 /// The max length of [`LocalImage::nodes`], which is part of every task.
 const MAX_RECORDED_NODES: usize = 64;
 
-/// Sets the spec's local image, if it has one, and copies that image to the nodes that need it first. `old` is
-/// the service that is updated. Returns a warning for the client.
+/// Sets the spec's local image, if it has one, and copies that image to the nodes that need it first. `old`
+/// is the service that is updated. Returns a warning for the client.
 pub async fn resolve(
     api: &Api,
     manager: &Manager,
@@ -77,7 +77,7 @@ pub async fn resolve(
 /// `GET /skep/services/NAME/image`
 pub async fn status(api: &Api, name: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let service = find::service(&state, name)?.as_ref();
+    let service = name_lookup::service(&state, name)?.as_ref();
     let current = service.spec.task.container.local_image.as_deref();
     let source = source(&service.spec, Origin::Built, Some(service)).map_err(bad_request)?;
     let image = find_image(api, &service.spec, source, Some(service)).await?;
@@ -165,8 +165,8 @@ async fn adopt(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Result<bool
     adopted.map_err(|error| unavailable(format!("cannot tag the image {tag}: {error}")))
 }
 
-/// Copies the image to the nodes of the `replaced` service, and makes sure that two nodes have it. Records the
-/// nodes in `image`.
+/// Copies the image to the nodes of the `replaced` service, and makes sure that two nodes have it. Records
+/// the nodes in `image`.
 async fn distribute(
     api: &Api,
     manager: &Manager,

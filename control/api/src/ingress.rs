@@ -18,7 +18,7 @@ use skep_orchestrator::state::{node_name, uses_ingress};
 
 use crate::Api;
 use crate::core::dto::floating_ip::addresses;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::response::{
     ApiResult, bad_request, empty, json as json_response, lookup, ok, read_skep_json, require_manager,
 };
@@ -53,7 +53,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = lookup(&manager, |state| find::floating_ip(state, reference)).await?;
+    let (_, address) = lookup(&manager, |state| name_lookup::floating_ip(state, reference)).await?;
     let id = address.id.clone();
     let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await?;
@@ -63,8 +63,8 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let target: MoveAddress = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = lookup(&manager, |state| find::floating_ip(state, reference)).await?;
-    let (_, node) = lookup(&manager, |state| find::node(state, &target.node)).await?;
+    let (_, address) = lookup(&manager, |state| name_lookup::floating_ip(state, reference)).await?;
+    let (_, node) = lookup(&manager, |state| name_lookup::node(state, &target.node)).await?;
     let change = MoveFloatingIp {
         id: address.id.clone(),
         node_id: node.id.clone(),

@@ -76,7 +76,7 @@ use context::Api;
 use dashboard_stream::shared_state::Watch;
 use events::log::EventLog;
 use io::engine::Engine;
-use io::linger::{Lingering, RefusedFlag};
+use io::lingering_close::{Lingering, RefusedFlag};
 use remote_containers::{Caller, Execs};
 use resource_usage::cache::UsageCache;
 use response::{ApiResult, Body, api_error, error_response};

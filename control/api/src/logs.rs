@@ -15,7 +15,7 @@ use skep_manager::ControlError;
 use tokio::sync::mpsc;
 
 use crate::Api;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
 use crate::core::version::ApiVersion;
@@ -40,7 +40,7 @@ pub async fn service(
 ) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     validate_query(query)?;
-    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     let tty = service.spec.task.container.tty;
     stream(api, Selector::Service(service.id.clone()), tty, version, query)
 }
@@ -48,7 +48,7 @@ pub async fn service(
 pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     validate_query(query)?;
-    let (_, task) = lookup(&manager, |state| find::task(state, reference)).await?;
+    let (_, task) = lookup(&manager, |state| name_lookup::task(state, reference)).await?;
     let tty = task.spec.container.tty;
     stream(api, Selector::Task(task.id.clone()), tty, version, query)
 }

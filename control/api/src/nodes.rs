@@ -16,7 +16,7 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::core::dto::Labels;
 use crate::core::dto::node::{ManagerStatus, NodeDto, TlsInfos, node_dto};
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::core::query::Query;
 use crate::response::{
     ApiResult, bad_request, empty, filters, json_array, lookup, ok, read_json, require_manager, version_index,
@@ -114,7 +114,7 @@ pub fn list(api: &Api, query: &Query, client: ClientKind) -> ApiResult {
 
 pub async fn inspect(api: &Api, reference: &str, client: ClientKind) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (state, node) = lookup(&manager, |state| find::node(state, reference)).await?;
+    let (state, node) = lookup(&manager, |state| name_lookup::node(state, reference)).await?;
     let tls = state.cluster.as_deref().map(TlsInfos::new);
     ok(&to_dto(
         &manager,
@@ -129,7 +129,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
     let spec: NodeSpec = read_json(body).await?;
     let version = version_index(query, "node")?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, node) = lookup(&manager, |state| find::node(state, reference)).await?;
+    let (_, node) = lookup(&manager, |state| name_lookup::node(state, reference)).await?;
     labels::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
     let role = spec.role();
     if role == Role::Worker && node.spec.role() == Role::Manager {
@@ -162,7 +162,7 @@ async fn wait_for_demotion(manager: &Manager, node_id: &str) {
 
 pub async fn remove(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, node) = lookup(&manager, |state| find::node(state, reference)).await?;
+    let (_, node) = lookup(&manager, |state| name_lookup::node(state, reference)).await?;
     manager
         .propose(Change::RemoveNode(RemoveNode {
             id: node.id.clone(),

@@ -11,8 +11,8 @@ use skep_orchestrator::assign::network_assignment;
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::core::find;
 use crate::core::local_networks::LocalNetworks;
+use crate::core::name_lookup;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::response::{api_error, bad_request, lookup, require_manager};
 
@@ -68,7 +68,7 @@ pub(super) async fn find_overlay_by_prefix(
     let Membership::Manager(_, manager) = api.daemon.membership() else {
         return Ok(None);
     };
-    let found = lookup(&manager, |state| find::network(state, reference)).await;
+    let found = lookup(&manager, |state| name_lookup::network(state, reference)).await;
     Ok(found
         .ok()
         .map(|(state, network)| network_assignment(&state, &network)))

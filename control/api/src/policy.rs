@@ -6,7 +6,7 @@ use skep_model::{Change, IsolateNetwork};
 use skep_orchestrator::network::policy;
 
 use crate::Api;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::response::{ApiResult, ok, read_skep_json};
 
 /// `GET /skep/policy`.
@@ -21,11 +21,11 @@ pub async fn list(api: &Api) -> ApiResult {
 pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let mut request: SetIsolation = read_skep_json(body).await?;
     let (manager, state) = api.fresh_state().await?;
-    let network = find::network(&state, reference)?;
+    let network = name_lookup::network(&state, reference)?;
     if let Some(isolation) = &mut request.isolation {
         // A misspelled or forgotten proxy would cut off all sites behind it.
         for proxy in &mut isolation.proxies {
-            *proxy = find::service(&state, proxy)?.spec.name.clone();
+            *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }
         if let Some(current) = policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies) {
             isolation.proxies = current.proxies;

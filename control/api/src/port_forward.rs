@@ -1,5 +1,5 @@
 //! Serves `GET /skep/forward/REFERENCE?port=80` for `skep forward`. Connects the client to a port of a task
-//! on any node. `core/remote_access.rs` finds the task, and `NodeDaemon::dial` connects to the port.
+//! on any node. `core/remote_containers.rs` finds the task, and `NodeDaemon::dial` connects to the port.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use skep_orchestrator::state::{node_name, task_name};
 
 use crate::Api;
 use crate::core::query::Query;
-use crate::core::remote_access::{forward_target, task_container_id};
+use crate::core::remote_containers::{forward_target, task_container_id};
 use crate::proxy::{ApiRequest, bridge};
 use crate::remote_containers::{self, Caller};
 use crate::response::{ApiResult, api_error, bad_request, empty_body};

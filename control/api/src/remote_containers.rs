@@ -3,7 +3,7 @@
 //! status endpoints of other nodes.
 //!
 //! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same
-//! container name on every host. `core/remote_access.rs` defines the allowed requests, and
+//! container name on every host. `core/remote_containers.rs` defines the allowed requests, and
 //! `remote_containers/inbound.rs` checks them on the other node.
 
 mod execs;
@@ -26,7 +26,7 @@ use skep_orchestrator::state::{ClusterState, node_name, task_name};
 use tokio::net::unix::UCred;
 
 use crate::Api;
-use crate::core::remote_access::{self, Access};
+use crate::core::remote_containers::{self, Access};
 use crate::daemon::{ApiError, Membership};
 use crate::events::now;
 use crate::io::engine::{MAX_NODE_RESPONSE, read_from_node};
@@ -60,8 +60,8 @@ pub enum Location {
 /// Finds the node of the container that a client named.
 pub async fn locate(api: &Api, reference: &str) -> Result<Location, ApiError> {
     let reference = reference.strip_prefix('/').unwrap_or(reference);
-    let is_name = remote_access::is_task_name(reference);
-    if !is_name && !remote_access::is_container_id(reference) {
+    let is_name = remote_containers::is_task_name(reference);
+    if !is_name && !remote_containers::is_container_id(reference) {
         return Ok(Location::Local(None));
     }
     let found = match api.daemon.membership() {
@@ -70,14 +70,14 @@ pub async fn locate(api: &Api, reference: &str) -> Result<Location, ApiError> {
                 tracing::debug!(error = %chain(&error), reference, "looking up the task in this manager's last known state");
             }
             let state = manager.state().borrow().clone();
-            match remote_access::find_task(&state, reference) {
+            match remote_containers::find_task(&state, reference) {
                 None => None,
                 Some(task) if task.node_id == member.node_id => Some(Location::Local(Some(task_name(task)))),
                 Some(task) => Some(Location::Remote(Arc::new(remote_container(&state, task)?))),
             }
         }
         Membership::Worker(member) => {
-            remote_access::local_container_name(&api.daemon.assignments(), &member.node_id, reference)
+            remote_containers::local_container_name(&api.daemon.assignments(), &member.node_id, reference)
                 .map(|name| Location::Local(Some(name)))
         }
         _ => None,
@@ -97,7 +97,7 @@ pub async fn locate(api: &Api, reference: &str) -> Result<Location, ApiError> {
 
 fn remote_container(state: &ClusterState, task: &Task) -> Result<RemoteContainer, ApiError> {
     let name = task_name(task);
-    let container_id = remote_access::task_container_id(task).to_string();
+    let container_id = remote_containers::task_container_id(task).to_string();
     let Some(node) = state
         .nodes
         .get(&task.node_id)
@@ -120,8 +120,8 @@ fn remote_container(state: &ClusterState, task: &Task) -> Result<RemoteContainer
 /// Forwards a request for a container on another node. `action` is the path after the container.
 pub async fn send(api: &Api, call: ApiRequest, remote: &Arc<RemoteContainer>, action: &[&str]) -> ApiResult {
     let method = call.request.method().clone();
-    if !remote_access::is_allowed(method.as_str(), action) {
-        let reason = remote_access::rejection_message(method.as_str(), &remote.name, &remote.node);
+    if !remote_containers::is_allowed(method.as_str(), action) {
+        let reason = remote_containers::rejection_message(method.as_str(), &remote.name, &remote.node);
         return Err(api_error(StatusCode::CONFLICT, reason));
     }
     let path = format!("/containers/{}/{}", remote.container_id, action.join("/"));
@@ -235,8 +235,8 @@ fn publish_access_event(
     api.events.publish(access.event(now()));
 }
 
-/// Sends a GET request to another node. `path` must be one that [`remote_access::is_node_request`] allows.
-/// The body may be an endless stream.
+/// Sends a GET request to another node. `path` must be one that [`remote_containers::is_node_request`]
+/// allows. The body may be an endless stream.
 pub async fn get(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }

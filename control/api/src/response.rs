@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::core::filter::Filters;
-use crate::core::find::FindError;
 use crate::core::json;
+use crate::core::name_lookup::FindError;
 use crate::core::query::Query;
 use crate::daemon::{ApiError, Membership};
 

@@ -123,7 +123,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
         ("GET", ["skep", "ingress"]) => ok(&api.daemon.ingress()),
         ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),
-        ("GET", ["skep", "dns", "answering"]) => ok_or_not_found(api.daemon.dns_status().await),
+        ("GET", ["skep", "dns", "status"]) => ok_or_not_found(api.daemon.dns_status().await),
         ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
         ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.handle_get(&segments[1..].join("/")).await),
         ("POST", ["skep", "net", "rekey"]) => ok(&json!({"begun": api.daemon.rekey().await?})),

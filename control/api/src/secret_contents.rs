@@ -12,7 +12,7 @@ use skep_orchestrator::secret_config::{check_replaceable, check_size};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
 
@@ -30,7 +30,7 @@ pub async fn handle(
         _ => return Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     };
     manager.barrier().await?;
-    let (state, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (state, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     let Some(request) = request else {
         return ok(&versions(&state, kind, &payload));
     };

@@ -12,7 +12,7 @@ use skep_orchestrator::labels::Scope;
 use crate::core::dto::secret_config::{PayloadDto, payload_dto};
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
-use crate::core::{find, unsupported};
+use crate::core::{name_lookup, unsupported};
 use crate::proxy::ApiRequest;
 use crate::response::{
     ApiResult, api_error, bad_request, decode, empty, filters, json as json_response, lookup,
@@ -71,7 +71,7 @@ fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
 
 async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     ok(&payload_dto(kind, &payload))
 }
 
@@ -113,7 +113,7 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
     let version = query.get("version").parse();
     let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
     let change = UpdatePayload {
         kind: kind.into(),
@@ -127,7 +127,7 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
 
 async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     let change = RemovePayload {
         kind: kind.into(),
         id: payload.id.clone(),

@@ -11,9 +11,9 @@ use skep_manager::Manager;
 use skep_model::id::object_id;
 use skep_model::{Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 use skep_orchestrator::network::{allow_list, dns_zones};
-use skep_orchestrator::overview::ServiceStatus;
 use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
+use skep_orchestrator::swarm_summary::ServiceStatus;
 use skep_orchestrator::volume::moves;
 use skep_orchestrator::{gateway, service_defaults, validate};
 
@@ -22,7 +22,7 @@ use crate::core::dto::service::ServiceDto;
 use crate::core::local_image::Origin;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
-use crate::core::{find, image, name_generator, unsupported, versioned_options};
+use crate::core::{image, name_generator, name_lookup, unsupported, versioned_options};
 use crate::daemon::ApiError;
 use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
@@ -57,7 +57,7 @@ pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> ApiResult 
 pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let with_defaults = bool_value(query, "insertDefaults")?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     let mut dto = ServiceDto::from(service.as_ref());
     if with_defaults {
         service_defaults::insert(dto.spec.to_mut());
@@ -139,7 +139,7 @@ pub async fn update(
         other => return Err(bad_request(format!("unrecognized rollback option {other}"))),
     };
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     let mut spec = resolve_spec(api, &manager, spec).await?;
     if !rollback {
         labels::check_service(api, &spec, Some(&service.spec))?;
@@ -183,7 +183,7 @@ pub async fn update(
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     manager
         .propose(Change::RemoveService(RemoveService {
             id: service.id.clone(),
@@ -213,7 +213,7 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
             target.target = network.id;
             continue;
         }
-        let network = match lookup(manager, |state| find::network(state, &target.target)).await {
+        let network = match lookup(manager, |state| name_lookup::network(state, &target.target)).await {
             Ok((_, network)) => network,
             Err(error) => {
                 target.target = resolve_predefined_network(api, &target.target, error).await?;

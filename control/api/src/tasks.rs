@@ -12,9 +12,9 @@ use skep_orchestrator::task_diff;
 use crate::Api;
 use crate::core::dto::format_time;
 use crate::core::dto::task::{TaskDto, is_task_state, task_dto};
-use crate::core::find;
+use crate::core::name_lookup;
 use crate::core::query::Query;
-use crate::core::remote_access::task_container_id;
+use crate::core::remote_containers::task_container_id;
 use crate::response::{ApiResult, bad_request, filters, lookup, ok, require_manager};
 
 const FILTERS: [&str; 8] = [
@@ -39,8 +39,8 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
         return Err(bad_request(format!("Invalid desired-state filter: '{bad}'")));
     }
     let state = manager.state().borrow().clone();
-    let service_id = |name: &String| find::service(&state, name).map(|service| service.id.clone());
-    let node_id = |name: &String| find::node(&state, name).map(|node| node.id.clone());
+    let service_id = |name: &String| name_lookup::service(&state, name).map(|service| service.id.clone());
+    let node_id = |name: &String| name_lookup::node(&state, name).map(|node| node.id.clone());
     let services: Result<Vec<_>, _> = filters.get("service").iter().map(service_id).collect();
     let nodes: Result<Vec<_>, _> = filters.get("node").iter().map(node_id).collect();
     let services = services?;
@@ -122,7 +122,7 @@ fn container_row(state: &ClusterState, task: &Task) -> ContainerInfo {
 
 pub async fn inspect(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (state, task) = lookup(&manager, |state| find::task(state, reference)).await?;
+    let (state, task) = lookup(&manager, |state| name_lookup::task(state, reference)).await?;
     ok(&task_dto(&state, &task))
 }
 

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | [`planner`] | state | `PlanTasks`, `RankFloatingIps` |
 //! | [`dispatcher`] | state, sessions | assignments to nodes |
-//! | [`reports`] | what nodes report | `ReportTasks`, `ReportNode` |
+//! | [`node_reports`] | what nodes report | `ReportTasks`, `ReportNode` |
 //! | [`liveness`] | the nodes' last heartbeats | `ReportNode` |
 //! | [`clock_skew`] | the nodes' clocks | `ReportNode` |
 //! | [`reachability`] | which nodes cannot be reached | `ReportNode` |
@@ -16,35 +16,35 @@
 //! | [`root_rotation`] | state | `FinishRootRotation` |
 //! | [`upgrade`] | state | `RaiseLevel` |
 //! | [`ban_expiry`] | state | `UpdateDenyList` |
-//! | [`audit`] | hashes of the managers' states | Raft membership |
+//! | [`consistency_check`] | hashes of the managers' states | Raft membership |
 //! | [`commit_broadcast`] | state | the newest committed index, to nodes |
 //! | [`stale_joins`] | state, Raft membership | `RemoveNode` |
 //! | [`probe_key`] | state, what nodes acknowledged | `RotateProbeKey` |
-//! | [`old_contents`] | state | `ExpireContents` |
+//! | [`secret_revision_gc`] | state | `ExpireContents` |
 
-pub mod audit;
+pub mod background_jobs;
 pub mod ban_expiry;
 pub mod clock_skew;
 pub mod commit_broadcast;
+pub mod consistency_check;
 pub mod dispatcher;
-pub mod jobs;
-pub mod joins;
 pub mod liveness;
 mod log;
-pub mod members;
+pub mod member_removal;
 pub mod membership_repair;
-pub mod old_contents;
+pub mod node_reports;
 pub mod planner;
 pub mod probe_key;
 pub mod reachability;
-pub mod reports;
 pub mod root_rotation;
+pub mod secret_revision_gc;
 pub mod stale_joins;
 pub mod task_release;
 #[cfg(test)]
 mod tests;
-pub mod throttle;
 pub mod upgrade;
+pub mod voter_promotion;
+pub mod write_throttle;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,10 +55,10 @@ use tokio::task::JoinSet;
 use crate::raft::group::Group;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
-use audit::Audit;
+use consistency_check::Audit;
 use dispatcher::{Dispatcher, NodeEvent};
-use joins::Joins;
-use members::Members;
+use member_removal::Members;
+use voter_promotion::Joins;
 
 /// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
@@ -72,8 +72,8 @@ pub struct LeaderRunner {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
     events: Arc<Mutex<mpsc::Receiver<NodeEvent>>>,
-    /// Whether the loops run, and the leader lease is valid. [`jobs`] need the lease, because they act outside
-    /// the swarm.
+    /// Whether the loops run, and the leader lease is valid. [`background_jobs`] need the lease, because they
+    /// act outside the swarm.
     pub is_leading: watch::Sender<bool>,
     pub dispatcher: Arc<Dispatcher>,
     pub members: Arc<Members>,
@@ -154,13 +154,17 @@ impl LeaderRunner {
         loops.spawn(liveness::watch(proposer(), dispatcher()));
         loops.spawn(clock_skew::watch(proposer(), dispatcher()));
         loops.spawn(reachability::watch(proposer(), dispatcher()));
-        loops.spawn(reports::propose(proposer(), dispatcher(), self.events.clone()));
+        loops.spawn(node_reports::propose(
+            proposer(),
+            dispatcher(),
+            self.events.clone(),
+        ));
         loops.spawn(membership_repair::repair(group(), members(), self.joins.clone()));
         loops.spawn(root_rotation::finish(proposer()));
         loops.spawn(upgrade::finish(proposer()));
         loops.spawn(ban_expiry::expire(proposer()));
-        loops.spawn(old_contents::expire(proposer()));
-        loops.spawn(audit::watch(self.audit.clone()));
+        loops.spawn(secret_revision_gc::expire(proposer()));
+        loops.spawn(consistency_check::watch(self.audit.clone()));
         loops.spawn(commit_broadcast::broadcast(group(), dispatcher()));
         loops.spawn(stale_joins::remove(group(), members()));
         loops.spawn(probe_key::rotate(proposer(), dispatcher()));

@@ -44,12 +44,12 @@ pub use rpc::byte_stream::ByteStream;
 pub use rpc::peer_tls::{accept_peer, connect_peer};
 
 // A running manager.
-pub use leader::jobs::run_while_leader;
+pub use leader::background_jobs::run_while_leader;
 pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
 pub use raft::group::{Leader, LogStats};
-pub use raft::inspector::{Inspector, RaftStatus, observe};
 pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
+pub use raft::simulation_hooks::{Inspector, RaftStatus, observe};
 
 // Creating and joining a swarm, and starting its manager.
 pub use run::error::{JoinError, RECOVERY_HINT, RunError};

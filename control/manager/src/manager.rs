@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::leader::dispatcher::Dispatcher;
 use crate::node_requests::{LogError, NodeLog, NodeRequests};
 use crate::raft::group::{Group, Leader, LogStats};
-use crate::raft::health::Health;
+use crate::raft::peer_health::Health;
 use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::rollback_detection;
 use crate::rpc::byte_stream::ByteStream;

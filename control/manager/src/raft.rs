@@ -16,17 +16,15 @@
 //! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`append_limit`],
 //!   [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses),
 //!   [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's
-//!   progress), [`health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses
-//!   have changed).
-//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry
-//!   known to be committed), [`history`] (combines these two), [`confirmed_entries`] (what each member
-//!   confirmed to this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters
-//!   requests before openraft), [`audit`] (hashes of the state).
-//! - For the simulation: [`inspector`].
+//!   progress), [`peer_health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all
+//!   addresses have changed).
+//! - Detecting disk rollbacks: [`log_divergence`] (which leader wrote what), [`high_water_mark`] (the newest
+//!   entry known to be committed), [`log_progress`] (combines these two), [`confirmed_entries`] (what each
+//!   member confirmed to this leader), [`rollback_detection`] (queries the other managers),
+//!   [`request_validation`] (filters requests before openraft), [`state_hash`] (hashes of the state).
+//! - For the simulation: [`simulation_hooks`].
 
-pub mod admission;
 pub mod append_limit;
-pub mod audit;
 pub mod batch;
 pub mod batcher;
 pub mod catch_up;
@@ -36,25 +34,27 @@ pub mod election;
 pub mod group;
 pub mod halt;
 pub mod handlers;
-pub mod health;
 pub mod heartbeat;
 pub mod heartbeat_rounds;
 pub mod high_water_mark;
-pub mod history;
-pub mod inspector;
 pub mod leader_lease;
 pub mod leader_transfer;
-pub mod lineage;
 pub mod log;
+pub mod log_divergence;
+pub mod log_progress;
 pub mod network;
 pub mod peer_discovery;
+pub mod peer_health;
 pub mod propose;
 pub mod record;
 pub mod request_ids;
+pub mod request_validation;
 pub mod restored_store;
 pub mod rollback_detection;
 pub mod runtime;
+pub mod simulation_hooks;
 pub mod snapshots;
+pub mod state_hash;
 pub mod state_machine;
 pub mod store;
 pub mod store_encryption;

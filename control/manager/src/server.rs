@@ -1,17 +1,17 @@
 //! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts,
-//! `authorization.rs` decides who may call, `node_budget.rs` limits each node, `admission.rs` limits callers
+//! `authorization.rs` decides who may call, `node_limits.rs` limits each node, `admission.rs` limits callers
 //! without a certificate, and `ca.rs` issues certificates.
 
 mod admission;
 mod authorization;
 mod ca;
-mod control;
 mod heartbeat;
 mod join_token_check;
+mod leader_forwarding;
 mod listener;
 mod logs;
 mod membership;
-mod node_budget;
+mod node_limits;
 mod raft;
 mod reverse_tunnel;
 mod session;

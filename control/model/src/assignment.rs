@@ -411,7 +411,7 @@ pub struct TaskAssignment {
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
     /// Whether the task counts as running only once it listens on a port. See `runs_when_listening` in
-    /// `control/orchestrator/src/rollout.rs`.
+    /// `control/orchestrator/src/update_settings.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
     /// The node's generic resources that are assigned to the task.
@@ -622,8 +622,8 @@ impl TaskAssignment {
         dns.is_some_and(|dns| !dns.nameservers.is_empty()) || self.has_node_local_network()
     }
 
-    /// Whether the task's DNS queries must leave through its own routes, because it may run a VPN. Egress rules
-    /// take precedence, if the service had any when the task was created.
+    /// Whether the task's DNS queries must leave through its own routes, because it may run a VPN. Egress
+    /// rules take precedence, if the service had any when the task was created.
     pub fn routes_own_dns(&self) -> bool {
         self.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }

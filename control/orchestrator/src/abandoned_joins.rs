@@ -10,7 +10,7 @@ use crate::state::ClusterState;
 pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * 1_000_000_000;
 
 /// Returns the ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait
-/// for their host (`awaited_nodes.rs`).
+/// for their host (`unmigrated_nodes.rs`).
 ///
 /// The timeout counts from the time at which a leader marked the node down. That time is stored, so a new
 /// leader does not restart the timeout. The join time is not used, because it can come from any manager's

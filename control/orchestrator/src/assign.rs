@@ -5,10 +5,10 @@
 //! Nodes receive nothing else from the state.
 //!
 //! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves
-//! thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds
+//! thousands of nodes, so it uses a [`cache::Catalog`], which must produce the same result. Add new kinds
 //! of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
 
-pub mod catalog;
+pub mod cache;
 mod dns_names;
 mod invalidation;
 mod peers;
@@ -26,7 +26,7 @@ use crate::network::{affinity, container_routers, deny_list, dns_zones, ingress_
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
-use crate::{authorization, floating_ip, gateway, metrics, rollout, root_ca, secret_config};
+use crate::{authorization, floating_ip, gateway, metrics, root_ca, secret_config, update_settings};
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
 /// once every reachable node has applied its assignments up to the Raft index `withdrawn_at`.
@@ -465,10 +465,10 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String
         observed_state: observed_state(task),
         released: !should_run(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
         drain: service.map_or(0, |s| match local_volumes::is_stopped_by_move(state, task) {
-            true => rollout::drain_for_move(&s.spec),
-            false => rollout::drain(&s.spec),
+            true => update_settings::drain_for_move(&s.spec),
+            false => update_settings::drain(&s.spec),
         }),
-        runs_when_listening: service.is_some_and(|s| rollout::runs_when_listening(&s.spec)),
+        runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
         generic: task.generic.clone(),
         workload: service.map(|service| policy::local_workload(&service.spec)),
         default_log_driver: task.default_log_driver.clone(),

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use skep_model::*;
 
 use super::state::*;
-use crate::overview::ServiceTasks;
 use crate::scheduler::explain::{NodeExplanation, Reason, explain_nodes};
+use crate::swarm_summary::ServiceTasks;
 use crate::{constraint, health};
 
 /// One finding of `skep explain`.

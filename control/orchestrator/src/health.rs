@@ -15,8 +15,8 @@ use skep_model::{DiskUsageStats, Node, NodeState, Run, RunState, SECOND, TaskSta
 
 use crate::cron::{settings, swarm_labels};
 use crate::duration::format_age;
-use crate::overview::{ServiceTasks, managers, members, quorum, services};
 use crate::state::{ClusterState, node_name, should_run};
+use crate::swarm_summary::{ServiceTasks, managers, members, quorum, services};
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
 use crate::volume::replication::failover::recovery_advice;

@@ -5,7 +5,7 @@
 //! causes warnings.
 
 mod networks;
-pub mod rules;
+pub mod policy_rules;
 mod scope;
 mod table;
 #[cfg(test)]

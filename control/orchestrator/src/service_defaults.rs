@@ -1,11 +1,11 @@
-//! Defines a service's default stop grace period and restart delay. `rollout.rs` has the defaults for
+//! Defines a service's default stop grace period and restart delay. `update_settings.rs` has the defaults for
 //! updates, and `control/model/src/cluster.rs` has the defaults for the swarm.
 //!
 //! In Swarm: swarmkit api/defaults/service.go.
 
 use skep_model::*;
 
-use crate::rollout;
+use crate::update_settings;
 
 /// The time from the stop signal until the container is killed.
 const STOP_GRACE_PERIOD: Nanos = 10 * SECOND;
@@ -17,7 +17,7 @@ pub fn insert(spec: &mut ServiceSpec) {
     insert_into_task(&mut spec.task);
     for config in [&mut spec.update, &mut spec.rollback] {
         let config = config.get_or_insert_with(UpdateConfig::swarm_default);
-        config.monitor = rollout::monitor(config);
+        config.monitor = update_settings::monitor(config);
     }
 }
 

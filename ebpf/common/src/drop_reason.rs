@@ -48,8 +48,8 @@ drop_reasons! {
     HostToOverlay = 23, "node's own traffic to an overlay address";
     ControlPort = 24, "container to a control port of a node";
     RewriteFailed = 25, "kernel refused to rewrite the packet";
-    ReplyFailed = 26, "kernel refused to build an answer";
-    Answered = 27, "answered in place";
+    ReplyFailed = 26, "kernel refused to build a reply";
+    RepliedInPlace = 27, "replied in place";
     MissingConfig = 28, "data plane not configured";
     IngressArp = 29, "ARP or neighbour solicitation for a floating IP, not this node's to answer";
     NotHeld = 30, "port of a floating IP that is not published, on a node that does not hold it";

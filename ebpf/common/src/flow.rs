@@ -1,5 +1,5 @@
 //! The layout of the flow table. Each translated flow has one entry for both directions. The layout also
-//! covers the ports of fragmented packets. `state.rs` has the idle timeouts, and
+//! covers the ports of fragmented packets. `flow_state.rs` has the idle timeouts, and
 //! `ebpf/loader/src/core/table_sizes.rs` decides how many flows fit.
 //!
 //! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact,

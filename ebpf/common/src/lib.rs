@@ -1,5 +1,6 @@
 //! Definitions that the eBPF programs and user space share. They include the layouts of the maps, a layout
-//! version, and a few functions that both sides must agree on ([`hash`], [`ranking`], [`state`]).
+//! version, and a few functions that both sides must agree on ([`hash`], [`rendezvous_hash`],
+//! [`flow_state`]).
 //!
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order
 //! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, because each layout has a pin directory
@@ -10,14 +11,14 @@ mod address;
 mod drop_reason;
 mod flow;
 mod flow_route;
+mod flow_sample;
+pub mod flow_state;
 pub mod hash;
 mod mesh;
 mod policy;
-pub mod ranking;
+pub mod rendezvous_hash;
 mod routing;
-mod sample;
 mod sockets;
-pub mod state;
 mod tables;
 mod uplink;
 mod verdict;
@@ -26,10 +27,10 @@ pub use address::*;
 pub use drop_reason::DropReason;
 pub use flow::*;
 pub use flow_route::*;
+pub use flow_sample::*;
 pub use mesh::*;
 pub use policy::*;
 pub use routing::*;
-pub use sample::*;
 pub use sockets::*;
 pub use tables::*;
 pub use uplink::*;

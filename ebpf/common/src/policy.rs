@@ -5,7 +5,7 @@
 //! nobody has to allocate numbers.
 
 use crate::Address;
-use crate::state::TCP;
+use crate::flow_state::TCP;
 
 const UDP: u8 = 17;
 
@@ -55,7 +55,8 @@ impl Workload {
     pub const PROXY: u32 = 32;
     /// The endpoint is Skep's gateway, which may connect to every endpoint.
     pub const GATEWAY: u32 = 64;
-    /// The container has only an outside client's access to published ports and the gateway. Set only on its node.
+    /// The container has only an outside client's access to published ports and the gateway. Set only on its
+    /// node.
     pub const CONFINED: u32 = 128;
     /// The container ran before its flows were tracked, so it may have connections without a flow.
     pub const TRACKED_LATE: u32 = 256;

@@ -16,7 +16,7 @@ pub const UPLINK_V6: u32 = 2;
 /// The slot of `PROGRAMS` for packets that `from_uplink` has decapsulated.
 pub const OVERLAY: u32 = 3;
 
-/// The number of buckets in the two maps that defend against SYN floods: `HEARD` (recent SYNs, 2 MiB) and
+/// The number of buckets in the two maps that defend against SYN floods: `RECENT_SYNS` (recent SYNs, 2 MiB) and
 /// `KNOWN` (verified clients, 256 KiB). At 400,000 SYNs per second, a SYN is remembered for a second.
 pub const SYN_BUCKETS: u32 = 1 << 16;
 /// The number of buckets in `OPENED` (128 KiB), the map that counts new UDP flows. The senders in one bucket

@@ -5,16 +5,16 @@
 //! to a kernel without BTF. `history` versions the task lists, and `routes` finds displaced flows.
 //! `policy` adds network policy to the contents.
 
+pub mod backend_rows;
 pub mod btf_fallback;
 pub mod diff;
 pub mod flow_eviction;
+pub mod flow_routes;
 pub mod free_list;
 pub mod local_access;
 pub mod map_contents;
 pub mod policy;
-pub mod published;
-pub mod routes;
-pub mod rows;
+pub mod port_groups;
 pub mod slot_allocator;
 pub mod table_sizes;
 pub mod task_history;

@@ -19,7 +19,7 @@ mod flows;
 mod liveness;
 mod policy;
 mod previous_layout;
-mod publish;
+mod published_ports;
 mod route_announcer;
 mod sockets;
 
@@ -45,9 +45,9 @@ use crate::io::flows::ESTABLISHED;
 use crate::io::maps::{self, Maps};
 use crate::io::program_loader::{self, OBJECT, ObjectError, Program, Source};
 use crate::io::raw_map::RawMapError;
-use crate::io::table::MapsError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
-use crate::io::{attach, bpffs, kernel};
+use crate::io::typed_map::MapsError;
+use crate::io::{attach, bpffs, kernel_requirements};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 pub use flow_sampling::{FlowSample, Watch};
@@ -143,7 +143,7 @@ impl Datapath {
     /// # Errors
     /// See [`DatapathError`]. Programs that are already pinned keep forwarding.
     pub fn open(config: DatapathConfig) -> Result<Self, DatapathError> {
-        Self::open_at(config, kernel::hook())
+        Self::open_at(config, kernel_requirements::hook())
     }
 
     /// Like [`Datapath::open`], but uses `hook` regardless of the kernel's version.

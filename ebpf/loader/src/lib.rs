@@ -12,14 +12,14 @@ mod tables;
 pub use self::core::local_access::placeholders;
 pub use self::core::policy::is_public;
 pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
-pub use crate::core::rows;
+pub use crate::core::backend_rows;
 pub use datapath::{
     Build, Datapath, DatapathError, FlowRoutes, FlowSample, FlowTables, ForeignPackets, Liveness,
     ResolvedAddresses, Watch,
 };
 pub use io::attach_point::Hook;
 pub use io::cgroup::has_root as has_cgroup_root;
-pub use io::kernel::{check_kernel, hook as kernel_hook};
+pub use io::kernel_requirements::{check_kernel, hook as kernel_hook};
 pub use io::program_loader::{Program, check_programs};
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{

@@ -81,8 +81,8 @@ pub struct Tables {
     pub policy: Policy,
 }
 
-/// The ports that a rule allows. There are at most [`skep_ebpf_common::MAX_PORT_RANGES`] ranges, unless one is
-/// [`PortRange::ALL`].
+/// The ports that a rule allows. There are at most [`skep_ebpf_common::MAX_PORT_RANGES`] ranges, unless one
+/// is [`PortRange::ALL`].
 pub type PortSet = BTreeSet<PortRange>;
 
 /// Network policy. Services, stacks and DNS patterns appear as identities: see `ebpf/common/src/policy.rs`.
@@ -245,7 +245,7 @@ pub struct PublishedEntry {
     pub seed: u64,
     /// Base-2 logarithm of the number of rows; 4 to 14.
     pub rows_log2: u8,
-    /// The version of the row algorithm. [`crate::rows::ALGORITHM`] is the only version so far.
+    /// The version of the row algorithm. [`crate::backend_rows::ALGORITHM`] is the only version so far.
     pub algorithm: u32,
     /// VNI of the ingress network the tasks' addresses belong to.
     pub ingress_vni: u32,

@@ -1,8 +1,8 @@
 //! The parsed headers of an IP packet, and the IP protocol numbers. Also decides which packets can open a
 //! connection. `parse.rs` reads the headers from the packet.
 
-use skep_ebpf_common::state::Segment;
-pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};
+use skep_ebpf_common::flow_state::Segment;
+pub use skep_ebpf_common::flow_state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};
 
 use crate::packet::L3;
 
@@ -44,7 +44,7 @@ impl<A> Tuple<A> {
 }
 
 /// `Headers::form`: an unfragmented packet that is not an ICMP error about a flow.
-pub const FORM_WHOLE: u8 = 0;
+pub const FORM_UNFRAGMENTED: u8 = 0;
 /// `Headers::form`: first fragment; it has the ports.
 pub const FORM_FIRST_FRAGMENT: u8 = 1;
 /// `Headers::form`: later fragment; `tuple` has no ports.

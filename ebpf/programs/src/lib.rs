@@ -2,7 +2,7 @@
 //! themselves are in `bin/datapath/`, with one file for each place where packets come in.
 //!
 //! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and
-//! [`family`] covers the differences between IPv4 and IPv6. [`checksum`] and [`translate`] change headers.
+//! [`family`] covers the differences between IPv4 and IPv6. [`checksum`] and [`nat`] change headers.
 //! [`response`] and [`neighbour`] build replies. [`validate`] finds invalid packets, and [`flood`] detects
 //! SYN floods. [`mesh`] chooses a task. [`sampler`] samples packets for `skep flows`. [`sockets`] has the
 //! rules for the node's own sockets.
@@ -13,11 +13,11 @@ pub mod family;
 pub mod flood;
 pub mod headers;
 pub mod mesh;
+pub mod nat;
 pub mod neighbour;
 pub mod packet;
 pub mod parse;
 pub mod response;
 pub mod sampler;
 pub mod sockets;
-pub mod translate;
 pub mod validate;

@@ -7,16 +7,16 @@
 //!
 //! When a port's tasks change, the new flow routes arrive a moment later. A port is therefore *unsettled* for
 //! a while after each change. During that time, a node that does not know a flow returns the packet to the
-//! entry node, which runs the [`search`].
+//! entry node, which runs the [`flow_search`].
 
+pub mod flow_search;
 mod node;
-pub mod search;
 
 use skep_ebpf_common::{COLUMNS, Cursor, is_recent};
 
+use self::flow_search::phase;
 use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
-use self::search::phase;
 
 /// The max number of hops before a packet returns to its entry node. One hop leads to the row's first node,
 /// one to the first node according to a newer table, and one follows a flow route.

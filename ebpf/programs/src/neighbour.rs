@@ -5,7 +5,7 @@ use skep_ebpf_common::Address;
 
 use crate::checksum::{finish, pseudo, sum};
 use crate::family::Ip;
-use crate::headers::{FORM_WHOLE, Headers, ICMPV6};
+use crate::headers::{FORM_UNFRAGMENTED, Headers, ICMPV6};
 use crate::packet::{AccessError, L3, Packet};
 
 pub const ROUTER_SOLICITATION: u8 = 133;
@@ -34,7 +34,7 @@ pub fn target<P: Packet>(packet: &P, headers: &Headers<Address>) -> Option<Addre
     packet
         .load_ipv6_address(headers.l4 as usize + 8, &mut target)
         .ok()?;
-    (headers.form == FORM_WHOLE && hop_limit == 255).then_some(target)
+    (headers.form == FORM_UNFRAGMENTED && hop_limit == 255).then_some(target)
 }
 
 /// Writes an advertisement that maps `target` to `mac`, without the Ethernet header. The packet must have

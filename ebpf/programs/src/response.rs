@@ -1,5 +1,5 @@
 //! Builds the bytes of responses: TCP resets, ARP replies, and the checksum of ICMP errors.
-//! `bin/datapath/reply.rs` decides which refused packets get a response, and sends it. `family/ipv4.rs` and
+//! `bin/datapath/reject.rs` decides which refused packets get a response, and sends it. `family/ipv4.rs` and
 //! `family/ipv6.rs` choose the type and code of ICMP errors.
 
 use crate::checksum::{finish, pseudo, sum};

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::core::certificate::{CertificateError, bundle};
-use crate::core::desired::{desired_certificates, routing_table};
 use crate::core::dns_record::Delay;
+use crate::core::domain_sets::{desired_certificates, routing_table};
 use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use crate::core::names::{Names, title};
 use crate::core::order_progress::Progress;

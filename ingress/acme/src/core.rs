@@ -8,7 +8,7 @@
 //! - [`dns_challenge`]: the domains that are validated through DNS, and their providers.
 //! - [`tsig`]: the key that signs dynamic DNS updates.
 //! - [`dns_record`]: the TXT records of DNS challenges, and when they are removed.
-//! - [`desired`]: the names that services need certificates for.
+//! - [`domain_sets`]: the names that services need certificates for.
 //! - [`inventory`]: the stored certificates, orders and challenge responses.
 //! - [`order_progress`]: an order's progress, and when it is retried.
 //! - [`renewal`]: when a certificate is renewed.
@@ -18,9 +18,9 @@
 //! - [`status`]: the rows of `skep gateway certificate ls`.
 
 pub mod certificate;
-pub mod desired;
 pub mod dns_challenge;
 pub mod dns_record;
+pub mod domain_sets;
 pub mod inventory;
 pub mod names;
 pub mod order_progress;

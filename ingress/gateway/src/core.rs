@@ -12,7 +12,7 @@
 //! - [`load_balancing`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`]
 //!   chooses what a full gateway evicts.
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
-//! - [`request_counters`] counts requests, and [`report`] describes the routes for users.
+//! - [`request_counters`] counts requests, and [`route_status`] describes the routes for users.
 
 pub(crate) mod compression;
 pub(crate) mod deny_list;
@@ -28,10 +28,10 @@ pub mod middleware_chain;
 pub mod middlewares;
 pub(crate) mod path;
 pub(crate) mod proxy_protocol;
-pub mod report;
 pub mod request;
 pub(crate) mod request_counters;
 pub(crate) mod request_target;
+pub mod route_status;
 pub(crate) mod rule;
 pub mod settings;
 pub mod table;

@@ -66,7 +66,7 @@ pub struct ExposedService {
     /// The service's virtual IP on the network that it shares with the gateway.
     pub vip: Option<IpAddr>,
     /// A user-facing reason why the gateway cannot reach the service. Empty if the service is reachable.
-    pub obstacle: String,
+    pub error: String,
 }
 
 /// What a host name in a label resolves to, as determined by the agent. The gateway must not use its own DNS
@@ -75,10 +75,10 @@ pub struct ExposedService {
 #[serde(default)]
 pub struct Host {
     /// The names of the services or containers that the host name refers to.
-    pub meant: String,
+    pub display_names: String,
     pub addresses: Vec<IpAddr>,
     /// A user-facing reason why the name cannot be used. Empty if the name is usable.
-    pub obstacle: String,
+    pub error: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,7 +153,7 @@ pub struct RouterCounts {
 #[serde(default)]
 pub struct Counts {
     /// The number of responses, by the first digit of the status (1 to 5).
-    pub answers: [u64; 5],
+    pub responses: [u64; 5],
     /// A histogram of the time until the response ends. It has the buckets of [`DURATION_BUCKETS`] and an
     /// overflow bucket. Upgraded connections (WebSocket) are not counted.
     pub durations: [u64; DURATION_BUCKETS.len() + 1],
@@ -167,8 +167,8 @@ pub struct Counts {
 
 impl Counts {
     pub fn add(&mut self, other: &Counts) {
-        let counters = self.answers.iter_mut().chain(&mut self.durations);
-        let others = other.answers.iter().chain(&other.durations);
+        let counters = self.responses.iter_mut().chain(&mut self.durations);
+        let others = other.responses.iter().chain(&other.durations);
         for (counter, number) in counters.zip(others) {
             *counter = counter.saturating_add(*number);
         }

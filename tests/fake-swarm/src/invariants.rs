@@ -9,7 +9,7 @@ use skep_model::*;
 use skep_orchestrator::assign::assign;
 use skep_orchestrator::health::{self, Observations};
 use skep_orchestrator::state::{ClusterState, holds_addresses, replicas_of};
-use skep_orchestrator::{explain, ipam, overview, snapshot};
+use skep_orchestrator::{explain, ipam, snapshot, swarm_summary};
 
 /// No swarm has the memory for a service with more tasks.
 const MAX_TASKS: u64 = 1_000_000;
@@ -38,7 +38,7 @@ pub fn check(state: &ClusterState, now: Timestamp) {
         ..Observations::default()
     };
     health::find(state, &observations);
-    overview::overview(state, &BTreeSet::new());
+    swarm_summary::overview(state, &BTreeSet::new());
     for service in state.services.values() {
         explain::service(state, service, now);
     }

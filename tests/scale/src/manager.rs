@@ -31,7 +31,7 @@ const LOOPBACK: &str = "127.0.0.1";
 /// swarm.
 #[derive(Serialize, Deserialize)]
 pub struct Start {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub invitation: Option<Invitation>,
 }
 
@@ -68,7 +68,7 @@ pub async fn run() -> Result<()> {
     let running = begin(&start).await?;
     let cluster = state(&running).cluster.clone();
     let cluster = cluster.context("the manager has no state")?;
-    serve_api(&start.folder, &running)?;
+    serve_api(&start.dir, &running)?;
     tokio::spawn(stay_ready(&running));
     parent.respond(&Invitation {
         address: running.advertise.clone(),
@@ -97,7 +97,7 @@ fn state(running: &RunningManager) -> Arc<ClusterState> {
 
 async fn begin(start: &Start) -> Result<RunningManager> {
     let listen: SocketAddr = std::net::TcpListener::bind((LOOPBACK, 0))?.local_addr()?;
-    let state_dir = start.folder.join("state");
+    let state_dir = start.dir.join("state");
     let advertise = listen.to_string();
     std::fs::create_dir_all(&state_dir)?;
     let Some(Invitation { address, token }) = &start.invitation else {

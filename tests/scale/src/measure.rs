@@ -32,7 +32,7 @@ pub struct Load {
     /// Whether managers and nodes run on separate cores.
     is_pinned: bool,
     /// The managers keep their logs below this directory.
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 pub async fn run(load: &Load) -> Result<Value> {
@@ -40,7 +40,7 @@ pub async fn run(load: &Load) -> Result<Value> {
         load.nodes > 0 && load.updates_per_s > 0,
         "a run needs nodes and updates"
     );
-    let dir = tempfile::tempdir_in(&load.folder)?;
+    let dir = tempfile::tempdir_in(&load.dir)?;
     let tasks = load.nodes as usize * SERVICES_PER_STACK * REPLICAS;
     let mut metrics = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(dir.path())?});
     let mut swarm = Swarm::start(dir.path(), load.is_pinned).await?;

@@ -43,7 +43,7 @@ pub struct Phase {
 
 impl Swarm {
     /// Starts the managers. If `is_pinned`, managers and nodes get half of the cores each.
-    pub async fn start(folder: &Path, is_pinned: bool) -> Result<Swarm> {
+    pub async fn start(dir: &Path, is_pinned: bool) -> Result<Swarm> {
         let all = cores()?;
         let (low, high) = all.split_at(all.len() / 2);
         let cores = match is_pinned && !low.is_empty() {
@@ -53,12 +53,12 @@ impl Swarm {
         let mut managers = Vec::new();
         let mut invitation = None;
         for number in 0..MANAGERS {
-            let folder = folder.join(number.to_string());
-            std::fs::create_dir(&folder)?;
-            serve_engine(&folder)?;
-            let api = Api(folder.join(manager::SOCKET));
+            let dir = dir.join(number.to_string());
+            std::fs::create_dir(&dir)?;
+            serve_engine(&dir)?;
+            let api = Api(dir.join(manager::SOCKET));
             let mut process = Child::start(manager::ROLE, &cores[0])?;
-            let own: Invitation = process.request(&manager::Start { folder, invitation }).await?;
+            let own: Invitation = process.request(&manager::Start { dir, invitation }).await?;
             managers.push(Manager {
                 process,
                 api,

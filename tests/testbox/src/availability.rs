@@ -106,7 +106,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
     let silence = length.saturating_sub(last.duration_since(start));
     gaps.note(silence, unix_ms().saturating_sub(last.elapsed().as_millis()));
     println!(
-        "{{\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"gaps\":[{}],\"asked\":{sent},\"answered\":{received},\"refused\":{refused}}}",
+        "{{\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"gaps\":[{}],\"sent\":{sent},\"received\":{received},\"refused\":{refused}}}",
         gaps.longest.as_millis(),
         gaps.longest_began,
         gaps.listed.join(",")

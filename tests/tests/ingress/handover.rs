@@ -49,14 +49,14 @@ fn assert_lossless<'a>(
         new.name(),
         entry(observer, ADDRESS)?.reason.unwrap_or_default(),
         report.longest_gap_ms,
-        report.answered,
-        report.asked
+        report.received,
+        report.sent
     );
     let sessions = crowd.stop()?;
     let slowest = sessions.iter().map(|session| session.longest_gap_ms).max();
     println!("    the longest gap of a session: {} ms", slowest.unwrap_or(0));
     ensure_survived(&sessions.iter().collect::<Vec<_>>())?;
-    ensure!(report.answered == report.asked, "{report:?}");
+    ensure!(report.received == report.sent, "{report:?}");
     Ok(new)
 }
 

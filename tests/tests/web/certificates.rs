@@ -60,7 +60,7 @@ fn an_order_outlives_its_leader(fixture: &Fixture) -> Result<()> {
         DEFAULT_TIMEOUT,
         || {
             let configs = observer.docker_ok(&["config", "ls", "--format", "{{.Name}}"])?;
-            Ok(configs.contains("gateway-answer-bank").then_some(()))
+            Ok(configs.contains("gateway-challenge-bank").then_some(()))
         },
     )
     .with_context(|| server.log())?;

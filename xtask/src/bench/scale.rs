@@ -150,7 +150,7 @@ fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
         "updates_per_s": options.rate,
         "updates_s": options.seconds,
         "is_pinned": !options.unpinned && !options.smoke,
-        "folder": dir,
+        "dir": dir,
     });
     let output = Command::new(program)
         .arg(load.to_string())

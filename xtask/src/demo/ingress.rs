@@ -272,8 +272,8 @@ fn move_address(demo: &DemoRunner<'_>) -> Result<String> {
         before.name(),
         to.name(),
         took.as_secs_f64(),
-        results.answered,
-        results.asked,
+        results.received,
+        results.sent,
         results.longest_gap_ms as f64 / 1000.0
     ))
 }

@@ -67,10 +67,7 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
             set(&webhook).await
         }
         AlertCommand::Test => {
-            let AlertTest {
-                server,
-                answer: response,
-            } = skep_client::post_empty("/skep/alert/test").await?;
+            let AlertTest { server, response } = skep_client::post_empty("/skep/alert/test").await?;
             let text = match response.text.as_str() {
                 "" => String::new(),
                 text => format!(": {text}"),

@@ -58,8 +58,11 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
 }
 
 async fn add(name: String) -> anyhow::Result<()> {
-    let ZoneAdded { zone, not_asked } = skep_client::post(ENDPOINT, &AddZone { name }).await?;
-    for node in not_asked {
+    let ZoneAdded {
+        zone,
+        unchecked_nodes,
+    } = skep_client::post(ENDPOINT, &AddZone { name }).await?;
+    for node in unchecked_nodes {
         say!("could not check whether port 53 is free on: {node}");
     }
     let mut last = ZoneList::default();

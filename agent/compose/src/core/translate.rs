@@ -11,7 +11,7 @@ mod deploy;
 mod labels;
 mod mounts;
 mod networks;
-mod payloads;
+mod secrets_configs;
 mod volumes;
 
 use skep_model::{Driver, EndpointSpec, ServiceSpec, TaskSpec};
@@ -91,7 +91,7 @@ fn translate_service(cx: &mut Context) -> StackService {
         allow_list::carry_over(&existing.labels, &mut spec.labels);
     }
     container::escape_environment(&mut spec);
-    payloads::attach(cx, &mut spec.task.container);
+    secrets_configs::attach(cx, &mut spec.task.container);
     mounts::attach(cx, &mut spec);
     let volume_pin = volumes::pin(cx, &mut spec);
     StackService {

@@ -4,7 +4,7 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::update::UpdateRequest;
+use super::update_policy::UpdateRequest;
 
 /// How an allowed request is forwarded to the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum Action {
     Forward(String),
     /// Forwards the request, and redacts the response with `redact.rs`.
     Redact(String),
-    /// Updates a service, within the limits of `update.rs`.
+    /// Updates a service, within the limits of `update_policy.rs`.
     Update(UpdateRequest),
 }
 

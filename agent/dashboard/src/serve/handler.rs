@@ -19,7 +19,7 @@ use crate::core::allowlist::{self, Action, authorize};
 use crate::core::assets::find_asset;
 use crate::core::redact::redact;
 use crate::core::token::{Grant, Key, TokenError};
-use crate::core::update::{self, UpdateRequest, apply_update};
+use crate::core::update_policy::{self, UpdateRequest, apply_update};
 use crate::io::api::{ResponseBody, call_api};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -206,10 +206,10 @@ async fn updated_spec(
     }
     apply_update(&current, requested, request).map_err(|error| {
         let status = match error {
-            update::UpdateError::Outdated => StatusCode::CONFLICT,
-            update::UpdateError::ForbiddenField
-            | update::UpdateError::Repository
-            | update::UpdateError::Rollback => StatusCode::FORBIDDEN,
+            update_policy::UpdateError::Outdated => StatusCode::CONFLICT,
+            update_policy::UpdateError::ForbiddenField
+            | update_policy::UpdateError::Repository
+            | update_policy::UpdateError::Rollback => StatusCode::FORBIDDEN,
         };
         http_error(status, error)
     })

@@ -1,6 +1,6 @@
 //! Decides when the disk of the state directory counts as full or read-only. Sets how many bytes and inodes
 //! must be free, and how much space a full disk must regain before it is used again.
-//! `agent/node/src/state_store.rs` reacts to the result.
+//! `agent/node/src/state_dir_health.rs` reacts to the result.
 
 /// The min free space, in bytes. The node needs less, but other programs write to the disk, too.
 const MIN_FREE_BYTES: u64 = 1 << 20;

@@ -3,7 +3,7 @@
 //! the services.
 //!
 //! The result is a backup, which the agent restores. The local host is then the only manager, and waits for
-//! the other nodes (`control/orchestrator/src/awaited_nodes.rs`).
+//! the other nodes (`control/orchestrator/src/unmigrated_nodes.rs`).
 
 mod builder;
 mod history;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use skep_model::*;
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, networks_of, node_name};
-use skep_orchestrator::{awaited_nodes, feature_level, labels};
+use skep_orchestrator::{feature_level, labels, unmigrated_nodes};
 
 pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};
@@ -259,7 +259,7 @@ impl Builder<'_> {
                 let report = ReportNode {
                     id: old.id.clone(),
                     state: Some(NodeState::Down.into()),
-                    message: Some(awaited_nodes::STATUS_MESSAGE.to_string()),
+                    message: Some(unmigrated_nodes::STATUS_MESSAGE.to_string()),
                     ..ReportNode::default()
                 };
                 self.apply_required(&old.id, Change::ReportNode(report))?;

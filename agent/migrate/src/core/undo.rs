@@ -1,5 +1,5 @@
 //! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that
-//! make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/write_back.rs`
+//! make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/reverse_sync.rs`
 //! executes the steps through the Engine API.
 //!
 //! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted

@@ -14,7 +14,7 @@ use skep_orchestrator::backup::Backup;
 
 use super::engine_api::EngineApi;
 use super::retry::retry;
-use super::{inventory, progress, write_back};
+use super::{inventory, progress, reverse_sync};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::AVAILABILITY_LABEL;
 
@@ -65,7 +65,7 @@ async fn update_docker_node(old: &OldSwarm, change: impl Fn(&mut serde_json::Val
     unlock(old).await?;
     let socket = engine_socket(None);
     let path = format!("/nodes/{}", old.read_from);
-    let update = async || write_back::update(EngineApi(&socket), &path, None, &change).await;
+    let update = async || reverse_sync::update(EngineApi(&socket), &path, None, &change).await;
     retry(UPDATE_TIMEOUT, update)
         .await
         .context("update this node in Docker Swarm")

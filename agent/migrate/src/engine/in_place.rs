@@ -30,7 +30,7 @@ use super::shared_steps::{
     ConsentOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, remember_data_root, start_in_skep,
 };
 use super::verify::{self, BaselineFile};
-use super::{downtime, drain, inventory, prune_holds, swarm_dir_backup, write_back};
+use super::{downtime, drain, inventory, prune_holds, reverse_sync, swarm_dir_backup};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::Translation;
 
@@ -87,7 +87,7 @@ pub async fn run(
         if !baseline.exists() {
             return Ok(());
         }
-        baseline.retain(&write_back::skep_state().await?.state)?;
+        baseline.retain(&reverse_sync::skep_state().await?.state)?;
         return finish(&baseline, baseline.wait_for_skep().await).await;
     }
     let old = reader.read(if is_in_docker { &swarm_dir } else { &saved })?;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_client::json::{list, text};
 use skep_host::say;
 use skep_model::TaskState;
-use skep_orchestrator::awaited_nodes;
+use skep_orchestrator::unmigrated_nodes;
 
 use crate::core::swarmkit::{OldSwarm, OldTask};
 
@@ -151,7 +151,7 @@ fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
     let address = leader.map_or("MANAGER".to_string(), |node| text(&node["ManagerStatus"]["Addr"]));
     let line = |node: &Value| {
         let role = node["AwaitedAs"].as_str()?;
-        let token = awaited_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
+        let token = unmigrated_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
         let name = text(&node["Description"]["Hostname"]);
         let id = text(&node["ID"]);
         let seen_at = text(&node["Status"]["Addr"]);

@@ -23,7 +23,7 @@ use super::in_place::{
 };
 use super::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
 use super::verify::BaselineFile;
-use super::{drain, prune_holds, write_back};
+use super::{drain, prune_holds, reverse_sync};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::undo::{Difference, Scope, Step, compare};
 
@@ -75,7 +75,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let is_in_skep = is_migrated && is_alone_in_skep(&agent_info().await?)?;
     let running = match is_in_skep {
-        true => Some(write_back::skep_state().await?),
+        true => Some(reverse_sync::skep_state().await?),
         false => None,
     };
     // Prefer the saved state if an interrupted `undo` has drained the node, because that state is from before
@@ -85,7 +85,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .is_some_and(|skep| !(drain::is_drained(skep) && sealed_state.exists()));
     let skep = match (options.discard_changes, is_current) {
         (true, _) => None,
-        (false, true) => Some(write_back::skep_state().await?),
+        (false, true) => Some(reverse_sync::skep_state().await?),
         (false, false) => sealed_state.load()?,
     };
     // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never
@@ -189,7 +189,7 @@ impl Changes {
 
     /// Reads Skep's state again, because somebody may have deployed while the prompt was waiting.
     async fn refresh(&mut self, consent: &ConsentOptions) -> anyhow::Result<()> {
-        self.skep = write_back::skep_state().await?;
+        self.skep = reverse_sync::skep_state().await?;
         self.difference = difference(&self.skep, &self.docker, true)?;
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
@@ -200,7 +200,7 @@ impl Changes {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;
         let compare = || difference(&self.skep, &reader.read(swarm_dir)?, true);
-        write_back::write_with_retry(&socket, compare).await?;
+        reverse_sync::write_with_retry(&socket, compare).await?;
         let remaining = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
         if remaining.is_empty() {
             say!("compared again: Docker has taken all changes");

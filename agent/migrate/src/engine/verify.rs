@@ -12,7 +12,7 @@ use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::ClusterState;
 
 use super::retry::retry;
-use super::write_back::skep_state;
+use super::reverse_sync::skep_state;
 use super::{inventory, prune_holds};
 use crate::core::baseline::{Baseline, Inventories};
 

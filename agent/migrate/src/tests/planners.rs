@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name, occupies_slot};
-use skep_orchestrator::{abandoned_joins, awaited_nodes, feature_level, plan};
+use skep_orchestrator::{abandoned_joins, feature_level, plan, unmigrated_nodes};
 
 use super::*;
 
@@ -109,7 +109,7 @@ fn awaited_node_joins_once_and_only_with_its_token() {
     // The host's first join fails before its first session.
     for _ in 0..2 {
         assert_eq!(
-            awaited_nodes::claimable_role(&state.nodes[&host4.id]),
+            unmigrated_nodes::claimable_role(&state.nodes[&host4.id]),
             Some(Role::Worker)
         );
         assert_eq!(join(&mut state, &host4.id, Some(Role::Worker)), None);
@@ -117,7 +117,7 @@ fn awaited_node_joins_once_and_only_with_its_token() {
     open_session(&mut state, &host4.id);
     let node = &state.nodes[&host4.id];
     assert_eq!(
-        (&node.spec, node.index, awaited_nodes::claimable_role(node)),
+        (&node.spec, node.index, unmigrated_nodes::claimable_role(node)),
         (&host4.spec, index, None)
     );
     assert!(join(&mut state, &host4.id, Some(Role::Worker)).is_some());

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{
-    IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, published, rows,
+    IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, backend_rows, published,
 };
 use skep_model::{Address, Assignments, PublishMode, TaskAssignment};
 
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
-use crate::core::ports::{Port, protocol_name, protocol_of};
+use crate::core::published_ports::{Port, protocol_name, protocol_of};
 
 /// Converts a list of allowed client networks to the data plane's type.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
@@ -54,8 +54,8 @@ pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<
             published_port: port.number,
             target_port: port.number,
             seed: 0,
-            rows_log2: *rows::ROWS_LOG2.start(),
-            algorithm: rows::ALGORITHM,
+            rows_log2: *backend_rows::ROWS_LOG2.start(),
+            algorithm: backend_rows::ALGORITHM,
             ingress_vni: 0,
             flags: published::HOST,
             floating_ip: *address,

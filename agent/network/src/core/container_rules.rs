@@ -24,7 +24,7 @@ pub fn dns_redirect_script() -> String {
     };
     format!(
         "{}table ip skep_names {{
-\tchain skep_ask {{
+\tchain skep_dns_redirect {{
 \t\t# Before Docker's own rules.
 \t\ttype nat hook output priority -110; policy accept;
 \t\t{}

@@ -12,10 +12,10 @@ use skep_ebpf_loader::{Tables, published};
 use skep_model::{Assignments, DenyList, DenyListChanges};
 
 use crate::core::allow_lists::{base_chain, nft_set, scoped_ports};
-use crate::core::ports::{protocol_name, ranges};
+use crate::core::published_ports::{protocol_name, ranges};
 
-/// The two names of the table, with its family. A replacement is filled under the unused name, so that the old
-/// table stays in force meanwhile.
+/// The two names of the table, with its family. A replacement is filled under the unused name, so that the
+/// old table stays in force meanwhile.
 pub const TABLES: [&str; 2] = ["inet skep_deny_a", "inet skep_deny_b"];
 /// The max number of elements in one transaction. The kernel does not yield the CPU during a transaction.
 /// With 100,000 elements, that can last so long that other nodes consider this node dead.

@@ -22,7 +22,7 @@ struct RateLimit {
 }
 
 const PER_ADDRESS: RateLimit = RateLimit {
-    name: "asked",
+    name: "client",
     mask: "",
     rate: 1000,
 };
@@ -79,7 +79,7 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     }
     format!(
         "{removal}table inet {TABLE} {{
-{sets}\tchain skep_questions {{
+{sets}\tchain skep_queries {{
 \t\ttype filter hook prerouting priority raw; policy accept;
 {queries}\t}}
 \tchain skep_replies {{

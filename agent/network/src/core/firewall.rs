@@ -16,7 +16,7 @@ use crate::core::constants::RESOLVER;
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
-use crate::core::ports::{Port, protocol_name, ranges};
+use crate::core::published_ports::{Port, protocol_name, ranges};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";

@@ -12,7 +12,7 @@ use skep_orchestrator::network::ingress_ipv6::dual_stack;
 
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::policy::rule_label;
-use crate::core::ports::protocol_of;
+use crate::core::published_ports::protocol_of;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
 /// counted.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use skep_docker::core::driver_protocol::PortBinding;
 use skep_ebpf_loader::Protocol;
 
-use crate::core::ports::Port;
+use crate::core::published_ports::Port;
 
 /// The ports from which `-p 80` and `-P` choose. Docker uses this range, too: the default of
 /// `ip_local_port_range`.

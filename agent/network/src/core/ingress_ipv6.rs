@@ -7,8 +7,8 @@ use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
 use skep_orchestrator::network::ingress_ipv6::LABEL;
 
 use crate::core::driver_records::ConnectedEndpoint;
-use crate::core::ports::{Port, group_by_cause, protocol_name, protocol_of};
 use crate::core::problems::Problem;
+use crate::core::published_ports::{Port, group_by_cause, protocol_name, protocol_of};
 
 /// A task's endpoint on the ingress network.
 pub struct Backend<'a> {

@@ -1,5 +1,5 @@
-//! Compiles network policy from the assignments into the tables of the data plane, and into the filters of the
-//! DNS server. `ebpf/programs/src/bin/datapath/rules.rs` applies the result.
+//! Compiles network policy from the assignments into the tables of the data plane, and into the filters of
+//! the DNS server. `ebpf/programs/src/bin/datapath/policy_rules.rs` applies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,16 +12,16 @@ use skep_model::{
     Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkIsolation, PolicyViolation,
     PublishMode, TaskAssignment, TaskState, WorkloadAssignment, v4,
 };
-use skep_orchestrator::labels::rules::{self, Destination, Source, full_names};
+use skep_orchestrator::labels::policy_rules::{self, Destination, Source, full_names};
 use skep_orchestrator::network::allow_list;
 use skep_orchestrator::network::policy::{ISOLATE_LABEL, isolation};
 
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::hash::hash64;
-use crate::core::ports::protocol_of;
+use crate::core::published_ports::protocol_of;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
-const _: () = assert!(MAX_PORT_RANGES == rules::MAX_PORT_RANGES);
+const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
 
 fn service_identity(name: &str) -> u64 {
     hash64(&format!("service/{name}"))
@@ -183,7 +183,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
     policy
 }
 
-/// Lists the endpoints on overlay networks. Local endpoints come from the driver, as in `tables.rs`.
+/// Lists the endpoints on overlay networks. Local endpoints come from the driver, as in `datapath_tables.rs`.
 fn endpoints<'a>(
     assignments: &'a Assignments,
     locals: &BTreeMap<String, ConnectedEndpoint>,
@@ -282,7 +282,7 @@ fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
     let rules = owner
         .ingress
         .as_deref()
-        .and_then(|text| rules::parse_ingress(text).ok());
+        .and_then(|text| policy_rules::parse_ingress(text).ok());
     let peers = |source: Source| match source {
         Source::Service(name) => full_names(&name, &owner.stack)
             .map(|name| service_identity(&name))
@@ -303,7 +303,7 @@ fn egress_rules(owner: &WorkloadAssignment) -> Vec<(Destination, PortRange)> {
     let rules = owner
         .egress
         .as_deref()
-        .and_then(|text| rules::parse_egress(text).ok());
+        .and_then(|text| policy_rules::parse_egress(text).ok());
     rules
         .into_iter()
         .flatten()
@@ -311,7 +311,7 @@ fn egress_rules(owner: &WorkloadAssignment) -> Vec<(Destination, PortRange)> {
         .collect()
 }
 
-fn port_range(ports: Option<rules::PortRange>) -> PortRange {
+fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
     ports.map_or(PortRange::ALL, |ports| PortRange {
         first: ports.first,
         last: ports.last,
@@ -319,8 +319,8 @@ fn port_range(ports: Option<rules::PortRange>) -> PortRange {
     })
 }
 
-/// Lets a task with egress rules reply on its host-mode ports. One range covers them all, because the firewall
-/// checks each reply anyway.
+/// Lets a task with egress rules reply on its host-mode ports. One range covers them all, because the
+/// firewall checks each reply anyway.
 fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
     let ports = task
         .ports

@@ -18,7 +18,7 @@ use crate::core::host_ports::PortRecord;
 use crate::core::port_forwarding::host::HostTable;
 use crate::core::port_forwarding::rules;
 use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable, Transport};
-use crate::core::ports::Port;
+use crate::core::published_ports::Port;
 use crate::core::{allow_lists, container_rules, dns_rate_limit, source_ports};
 
 /// Addresses that are reserved for documentation (RFC 5737).

@@ -2,7 +2,7 @@
 //! uplinks' eBPF program cannot query the kernel's connection tracking, so it would deliver the replies to
 //! the service that publishes the port.
 //!
-//! Reserving the port with a socket (`io/port_guard.rs`) is not enough, because masquerading keeps a
+//! Reserving the port with a socket (`io/port_reservation.rs`) is not enough, because masquerading keeps a
 //! container's source port even then. So these rules run before Docker's rules, and give such a connection
 //! another port.
 
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 
 use crate::core::links::ENDPOINT_GROUP;
-use crate::core::ports::{protocol_name, ranges};
+use crate::core::published_ports::{protocol_name, ranges};
 
 /// The lowest port that a process can bind without privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;

@@ -11,8 +11,8 @@ use skep_dns::{ServerError, Sockets};
 use skep_host::error_format::chain;
 
 use crate::core::container_rules::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
-use crate::core::ports::{Port, protocol_name};
 use crate::core::proc_net_tcp::server_ports;
+use crate::core::published_ports::{Port, protocol_name};
 use crate::io::tool_error::ToolError;
 use crate::io::{namespace, nft};
 

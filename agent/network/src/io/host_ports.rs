@@ -17,7 +17,7 @@ use crate::core::constants::RESOLVER;
 use crate::core::driver_records::EndpointRecord;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
-use crate::core::ports::{Port, protocol_name};
+use crate::core::published_ports::{Port, protocol_name};
 use crate::io::port_owner;
 use crate::io::port_proxy::Proxy;
 

@@ -49,7 +49,7 @@ impl Component {
     }
 
     /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None`
-    /// if they depend on further facts; `daemon/findings.rs` then chooses them.
+    /// if they depend on further facts; `daemon/node_problems.rs` then chooses them.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
             Component::Metrics => Some((

@@ -23,12 +23,12 @@ use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Flow, NodeUsageStats};
 use skep_monitoring::stats::measure;
 use skep_network::core::host_ports::PortRecord;
-use skep_network::core::ports::protocol_name;
+use skep_network::core::published_ports::protocol_name;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
+use skep_volume::backup_requests;
+use skep_volume::local::data_dirs::Store;
 use skep_volume::local::inventory;
-use skep_volume::local::store::Store;
-use skep_volume::requests;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
@@ -243,7 +243,7 @@ impl NodeDaemon for Daemon {
         let manager = channels
             .manager()
             .ok_or_else(|| errors::error(503, status_endpoints::NO_MANAGER))?;
-        let response = requests::handle_request(&manager, &channels.node_id, request).await;
+        let response = backup_requests::handle_request(&manager, &channels.node_id, request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }

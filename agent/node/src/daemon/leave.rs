@@ -1,5 +1,5 @@
 //! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and
-//! deletes the node's files. `leave_notification.rs` notifies the managers. `agent/network/src/remove.rs`
+//! deletes the node's files. `leave_notification.rs` notifies the managers. `agent/network/src/teardown.rs`
 //! removes firewall rules, interfaces and networks.
 
 use std::path::Path;
@@ -14,7 +14,7 @@ use skep_host::io::memory;
 use skep_manager::state_dir;
 use tokio::task::JoinSet;
 
-use super::degraded::mark_leave;
+use super::damaged_state::mark_leave;
 use super::errors::{error, not_in_a_swarm};
 use super::leave_notification::notify_managers;
 use super::{Daemon, State};

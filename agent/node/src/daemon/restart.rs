@@ -1,6 +1,6 @@
 //! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the
 //! first managers to contact. Also handles `docker swarm unlock` ("swarm is not locked", "invalid key
-//! provided"). `degraded.rs` handles missing files.
+//! provided"). `damaged_state.rs` handles missing files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use skep_manager::{Identity, MemberInfo, RunError, RunningManager, UnlockKey, st
 use skep_model::desired_state::DesiredState;
 
 use super::errors::error;
-use super::{Daemon, MANAGER_START_TIMEOUT, State, degraded, interfaces};
+use super::{Daemon, MANAGER_START_TIMEOUT, State, damaged_state, interfaces};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
@@ -36,7 +36,7 @@ pub(super) async fn resume_membership(daemon: &Daemon, unlock: Option<UnlockKey>
             daemon.context.driver.set_startup_error(Some(reason.to_string()));
             daemon.state.send_replace(State::Locked(node_id));
         }
-        (error, _) => degraded::start_degraded(daemon, &error, slot),
+        (error, _) => damaged_state::start_degraded(daemon, &error, slot),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
 //! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links. The names
 //! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
-//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`, and `findings.rs`
-//! lists this node's problems.
+//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`, and
+//! `node_problems.rs` lists this node's problems.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,11 +41,11 @@ use skep_network::floating_ip::core::status::status_rows;
 use skep_network::gateway::core::stats;
 use skep_orchestrator::clock_skew;
 use skep_orchestrator::health::disk_is_full;
-use skep_orchestrator::overview::overview;
+use skep_orchestrator::swarm_summary::overview;
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
-use super::{Daemon, State, applied_index_report, errors, findings, managers, warnings};
+use super::{Daemon, State, applied_index_report, errors, managers, node_problems, warnings};
 use crate::core::condition::Component;
 use crate::state::MemberChannels;
 
@@ -59,7 +59,7 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
     Some(match path.trim_matches('/') {
         "findings" => {
             wait_for_settled_manager(daemon).await;
-            let mut agent_report = findings::agent_report(daemon);
+            let mut agent_report = node_problems::agent_report(daemon);
             add_health_issues(daemon, &mut agent_report.findings).await;
             json!(agent_report)
         }
@@ -209,7 +209,7 @@ async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<
 
 pub async fn status(daemon: &Daemon) -> Status {
     wait_for_settled_manager(daemon).await;
-    let mut found = findings::findings(daemon);
+    let mut found = node_problems::findings(daemon);
     let engine = match daemon.context.engine.info().await {
         Ok(info) => {
             found.extend(engine::check(&info, false));
@@ -249,7 +249,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         overview,
         engine,
         swarm,
-        damaged_files: findings::damaged_files(&daemon.context),
+        damaged_files: node_problems::damaged_files(&daemon.context),
         kept_stores: in_place(|| list_retained(&daemon.context.state_dir)),
     }
 }

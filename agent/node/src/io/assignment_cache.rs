@@ -1,6 +1,6 @@
 //! The assignment cache (`assignments.pb`) stores this node's assignments. The node follows them until a
 //! manager sends new ones. This module detects a file that is damaged or from another version.
-//! `state_store.rs` decides when to write, and handles a full disk.
+//! `state_dir_health.rs` decides when to write, and handles a full disk.
 //!
 //! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only.
 //! Running containers keep their files while the agent is down. New containers wait for the managers.

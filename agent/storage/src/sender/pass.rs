@@ -10,8 +10,8 @@
 //!   systems without this behaviour, no file ever settles.
 //!
 //! For a large file on ext4, a pass reads only the parts that the kernel has reported as written
-//! (`tracking.rs`). While the programs are stopped or frozen, a pass lists only the directories that have
-//! changed (`delta.rs`).
+//! (`write_tracking.rs`). While the programs are stopped or frozen, a pass lists only the directories that
+//! have changed (`delta.rs`).
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::delta::{self, Delta};
-use super::tracking::WriteTracker;
 use super::transfer::{Progress, Snapshot, Transfer};
+use super::write_tracking::WriteTracker;
 use crate::core::entry::Time;
 use crate::core::target_model::Replica;
 use crate::core::wire::Body;

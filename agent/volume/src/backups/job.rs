@@ -11,7 +11,7 @@ use super::scratch::Scratch;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::freezer::Freezer;
-use crate::local::store::Store;
+use crate::local::data_dirs::Store;
 
 pub struct Job {
     pub store: Store,

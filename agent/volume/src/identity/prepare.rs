@@ -28,8 +28,8 @@ use tokio::time::{Instant, sleep};
 use crate::backups::client::{Work, run_worker};
 use crate::backups::scratch::{Scratch, ensure_no_symlink_mounts};
 use crate::error::VolumeError;
+use crate::local::data_dirs::Store;
 use crate::local::paths::{RetainReason, rename};
-use crate::local::store::Store;
 use crate::local::verify::{inspect, mark};
 
 /// The delay before a failed download is retried. Each attempt may cost money.

@@ -12,8 +12,8 @@ use skep_orchestrator::volume_data::bind_mounts::is_dir;
 use skep_storage::Options;
 use tokio::time::{Instant, timeout_at};
 
+use super::data_dirs::{RETAINED_LABEL, Store, VolumeLocation};
 use super::paths::{device_id, exists, has_data, nearest_existing};
-use super::store::{RETAINED_LABEL, Store, VolumeLocation};
 use crate::error::VolumeError;
 use crate::process::TRANSFER;
 

@@ -12,8 +12,8 @@ use skep_orchestrator::volume_data::records::disk_state::{DiskState, Step, step}
 use super::marker;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
+use crate::local::data_dirs::Store;
 use crate::local::paths::{exists, has_data};
-use crate::local::store::Store;
 
 /// Reads a volume's state from disk. The outer error comes from Docker, and the inner one from the disk.
 pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, FileError>, VolumeError> {

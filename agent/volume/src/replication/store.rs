@@ -22,8 +22,8 @@ use skep_storage::Options;
 use skep_storage::replication::{StandbyStatus, read_status};
 
 use crate::error::VolumeError;
+use crate::local::data_dirs::Store;
 use crate::local::paths::transfer_path;
-use crate::local::store::Store;
 use crate::process::TRANSFER;
 use crate::transport::connection::Handshake;
 

@@ -12,10 +12,10 @@ use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::gateway::{is_exposed, is_strict};
 use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::network::encryption::is_encrypted;
-use skep_orchestrator::overview::{self, ServiceTasks};
 use skep_orchestrator::state::{
     ClusterState, Records, SlotKey, has_ended, node_name, should_run, slot_key_of,
 };
+use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 use skep_orchestrator::task_diff::is_up_to_date;
 
 use super::dashboard_objects::{self, Objects, encode_objects, encode_or_reuse, push_member};
@@ -126,7 +126,7 @@ fn swarm(state: &ClusterState, leader: Option<&str>, status: &RuntimeStatus) -> 
             _ => "degraded",
         },
         "findings": findings.collect::<Vec<_>>(),
-        "managers": overview::managers(state).count(),
+        "managers": swarm_summary::managers(state).count(),
         "leader": leader,
         "version": env!("CARGO_PKG_VERSION"),
     })
@@ -152,7 +152,7 @@ fn node(subnets: &Subnets, node: &Node, leader: Option<&str>) -> Value {
 
 fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
     let is_strict = is_strict(state);
-    let services = overview::services(state).into_iter();
+    let services = swarm_summary::services(state).into_iter();
     services.map(move |entry| (entry.service.id.as_str(), service(state, &entry, is_strict)))
 }
 

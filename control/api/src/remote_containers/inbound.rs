@@ -8,7 +8,7 @@ use skep_manager::{ByteStream, TunnelRequest};
 use crate::Api;
 use crate::core::container::TASK_LABEL;
 use crate::core::query::encode;
-use crate::core::remote_access::{Access, is_allowed, is_node_request};
+use crate::core::remote_containers::{Access, is_allowed, is_node_request};
 use crate::daemon::ApiError;
 use crate::events::now;
 use crate::response::api_error;

@@ -17,7 +17,7 @@ use skep_orchestrator::volume::replication::failover;
 use tokio::time::timeout;
 
 use crate::core::query::{Query, encode, encode_name};
-use crate::core::{find, volumes};
+use crate::core::{name_lookup, volumes};
 use crate::daemon::{ApiError, Membership};
 use crate::events::now;
 use crate::io::engine::read_from_node;
@@ -146,7 +146,7 @@ impl<'a> NodeClient<'a> {
                     return Err(api_error(StatusCode::CONFLICT, text));
                 }
             },
-            reference => find::node(self.state, reference)?,
+            reference => name_lookup::node(self.state, reference)?,
         };
         let mut moves = self.state.volume_moves.values();
         if moves.any(|volume_move| {

@@ -14,8 +14,8 @@ use skep_orchestrator::volume_data::local_volumes;
 
 use super::all_nodes::{MAX_CONCURRENT_REQUESTS, NodeClient};
 use crate::Api;
-use crate::core::find;
 use crate::core::move_proposal::{self, MoveSelection, Proposal, Target};
+use crate::core::name_lookup;
 use crate::daemon::ApiError;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 
@@ -67,10 +67,10 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
     let to = request
         .to
         .as_deref()
-        .map(|to| find::node(state, to))
+        .map(|to| name_lookup::node(state, to))
         .transpose()?;
     let from: &Node = match (&request.from, volume) {
-        (Some(from), _) => find::node(state, from)?,
+        (Some(from), _) => name_lookup::node(state, from)?,
         (None, Some(volume)) => find_source_node(client, volume).await?,
         (None, None) => return Err(bad_request("name a volume, or a node with --from")),
     };
@@ -163,7 +163,7 @@ async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&
 
 /// Checks the proposal again, because the user may have taken a while to confirm it.
 fn revalidate(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, ApiError> {
-    let from = find::node(state, &proposal.from_id)?;
+    let from = name_lookup::node(state, &proposal.from_id)?;
     if from.state() == NodeState::Down {
         return Err(conflict(format!("{} is down", node_name(from))));
     }
@@ -171,7 +171,7 @@ fn revalidate(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, Ap
     let mut moves = Vec::new();
     for proposed in proposal.moves {
         let group = users.group(&proposed.volumes);
-        let to = find::node(state, &proposed.to_id)?;
+        let to = name_lookup::node(state, &proposed.to_id)?;
         if !group.volumes.iter().eq(&proposed.volumes) {
             return Err(conflict(
                 "the services have changed: run the command again".to_string(),

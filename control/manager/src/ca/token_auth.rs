@@ -3,8 +3,8 @@
 
 use ring::digest::{SHA256, digest};
 use skep_model::*;
-use skep_orchestrator::awaited_nodes;
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::unmigrated_nodes;
 
 use super::token;
 
@@ -46,9 +46,9 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {
-        let role = awaited_nodes::claimable_role(node)?;
+        let role = unmigrated_nodes::claimable_role(node)?;
         let is_match =
-            token::constant_time_eq(presented, &awaited_nodes::join_token(manager_token, &node.id));
+            token::constant_time_eq(presented, &unmigrated_nodes::join_token(manager_token, &node.id));
         is_match.then(|| (node.id.clone(), role))
     })
 }

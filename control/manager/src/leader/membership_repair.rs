@@ -8,8 +8,8 @@ use skep_common::chain;
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
 
-use super::joins::Joins;
-use super::members::{MemberError, Members};
+use super::member_removal::{MemberError, Members};
+use super::voter_promotion::Joins;
 use crate::raft::group::Group;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 
 use super::log::Log;
-use super::throttle::{self, Throttle};
+use super::write_throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps
@@ -33,7 +33,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut throttle = Throttle::default();
     loop {
         let current = state.borrow_and_update().clone();
-        let period = throttle::period(&current);
+        let period = write_throttle::period(&current);
         let time = log.now();
         failures.observe(&current, time);
         skip_cache.prepare(&current);
@@ -62,7 +62,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 }
             }
             // In a small swarm, start the next round without waiting.
-            if period > throttle::MIN_PERIOD {
+            if period > write_throttle::MIN_PERIOD {
                 throttle.wait(period).await;
             }
             let other_entries = state.borrow().index.saturating_sub(before + proposed);
@@ -96,7 +96,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
             // Avoids a busy loop if the planner requests a wakeup at a time when there is nothing to do.
-            tokio::time::sleep(Duration::from_nanos(nanos).max(throttle::MIN_PERIOD)).await;
+            tokio::time::sleep(Duration::from_nanos(nanos).max(write_throttle::MIN_PERIOD)).await;
         }
         None => std::future::pending().await,
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_common::chain;
 use skep_orchestrator::abandoned_joins::overdue;
 
-use super::members::Members;
+use super::member_removal::Members;
 use crate::raft::group::Group;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
 //! Tracks a new manager's progress in copying the swarm's data, and decides when it has caught up and may
-//! vote. `leader/joins.rs` runs the join and decides when to give up.
+//! vote. `leader/voter_promotion.rs` runs the join and decides when to give up.
 
 use std::collections::BTreeMap;
 

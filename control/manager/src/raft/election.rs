@@ -14,9 +14,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use skep_common::chain;
 use tokio::time::Instant;
 
-use super::admission::skip_terms;
 use super::group::Group;
 use super::heartbeat_rounds::is_quorum;
+use super::request_validation::skip_terms;
 use super::timing::{LEASE, MAX_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT};
 use super::types::*;
 use crate::rpc::channel::call_with_timeout;

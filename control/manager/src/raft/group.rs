@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use super::halt::Halt;
 use super::heartbeat_rounds::{is_quorum, keeps_quorum};
-use super::history::History;
 use super::leader_lease::LeaderLease;
+use super::log_progress::History;
 use super::network::Peers;
 use super::store::{GroupError, StoreOptions};
 use super::timing::{CORE_LEASE, EMPTY_APPEND_INTERVAL, KEEP_ENTRIES, LEASE};
@@ -273,7 +273,7 @@ impl Group {
         keeps_quorum(self.membership().get_joint_config(), leaving, present)
     }
 
-    /// Commits a membership change. `leader/members.rs` decides when a change is safe.
+    /// Commits a membership change. `leader/member_removal.rs` decides when a change is safe.
     pub async fn change_members(
         &self,
         change: ChangeMembers<u64, Member>,

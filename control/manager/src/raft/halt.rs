@@ -1,6 +1,6 @@
 //! Stops a manager that must no longer take part in its swarm, or that cannot write to its disk. Keeps the
 //! reason for users ("the manager of this node has stopped: ..."). Disk errors are defined here. Most other
-//! reasons are in `admission.rs`, `rollback_detection.rs`, `audit.rs` and `state_machine.rs`.
+//! reasons are in `request_validation.rs`, `rollback_detection.rs`, `state_hash.rs` and `state_machine.rs`.
 //!
 //! Only the manager stops. The node's containers, DNS and published ports keep working, and the applied state
 //! can still be read.

@@ -7,8 +7,8 @@ use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest as RaftVoteRequest};
 use tonic::Status;
 
-use super::admission::{Admission, admit_append, stopped_status};
 use super::group::Group;
+use super::request_validation::{Admission, admit_append, stopped_status};
 use super::timing::LEASE;
 use super::types::*;
 use crate::rpc::wire::*;
@@ -79,7 +79,7 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, S
     })
 }
 
-/// Installs a snapshot that [`super::admission::admit_snapshot`] has let through.
+/// Installs a snapshot that [`super::request_validation::admit_snapshot`] has let through.
 pub async fn install_snapshot(
     group: &Group,
     vote: Vote,

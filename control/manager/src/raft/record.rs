@@ -88,7 +88,7 @@ pub struct BodyRecord {
     /// The encoded swarm state. See [`skep_orchestrator::snapshot`].
     #[prost(bytes = "vec", tag = "1")]
     pub state: Vec<u8>,
-    /// The first entry of each leader. See [`super::lineage`].
+    /// The first entry of each leader. See [`super::log_divergence`].
     #[prost(message, repeated, tag = "2")]
     pub firsts: Vec<LogIdRecord>,
 }

@@ -11,9 +11,9 @@ use skep_common::chain;
 use skep_model::CommitProof;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::audit::{hash_states, report_hashes};
 use super::group::Group;
 use super::propose::Proposer;
+use super::state_hash::{hash_states, report_hashes};
 use super::types::*;
 use crate::ca::commit_proof;
 

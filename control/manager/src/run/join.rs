@@ -1,7 +1,7 @@
 //! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes
 //! everything on an error. Decides when a new manager may abandon its join. `bootstrap_calls.rs` calls the
-//! managers, `leader/joins.rs` is the leader's side, and `agent/node/src/daemon/join.rs` chooses the node's
-//! addresses.
+//! managers, `leader/voter_promotion.rs` is the leader's side, and `agent/node/src/daemon/join.rs` chooses
+//! the node's addresses.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Carries out `docker node promote` and `demote` on the affected node. Starts or stops the node's manager
-//! while its tasks keep running, and removes the Raft store after a demotion. `leader/members.rs` changes the
-//! Raft group, or refuses the change.
+//! while its tasks keep running, and removes the Raft store after a demotion. `leader/member_removal.rs`
+//! changes the Raft group, or refuses the change.
 
 use std::path::Path;
 use std::time::Duration;

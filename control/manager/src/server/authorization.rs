@@ -23,7 +23,7 @@ use tonic::{Request, Status};
 use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
-use super::node_budget::{self, Budget, Call, Class};
+use super::node_limits::{self, Budget, Call, Class};
 use crate::raft::group::Group;
 use crate::rpc::connection_gate::Peer;
 
@@ -233,7 +233,7 @@ impl Authorizer {
         let open = connections.iter().filter(|connection| {
             connection.claims.subject.node_id == node_id && !connection.token.is_cancelled()
         });
-        open.count() >= node_budget::MAX_CONNECTIONS
+        open.count() >= node_limits::MAX_CONNECTIONS
     }
 
     /// Authorizes a request, and limits the size of its body. Also counts the call against the node's rate
@@ -248,7 +248,7 @@ impl Authorizer {
             request.extensions_mut().insert(caller);
         }
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = node_budget::limit_request(body, policy.max_message, call.clone());
+        *request.body_mut() = node_limits::limit_request(body, policy.max_message, call.clone());
         Ok(call)
     }
 
@@ -310,7 +310,7 @@ where
                 Either::Left(with_response_timeout(uri.path(), async move {
                     Ok(response
                         .await?
-                        .map(|body| node_budget::hold_until_sent(body, call)))
+                        .map(|body| node_limits::hold_until_sent(body, call)))
                 }))
             }
             Err(status) => Either::Right(ready(Ok(status.into_http()))),

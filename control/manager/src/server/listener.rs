@@ -2,7 +2,7 @@
 //! unauthenticated connections. Also limits the size of a joining node's messages.
 //! `rpc/core/unauthenticated.rs` limits the number of unauthenticated connections.
 //!
-//! A caller with a node certificate can use all services, within the limits of `node_budget.rs`. Others can
+//! A caller with a node certificate can use all services, within the limits of `node_limits.rs`. Others can
 //! use only the certificate authority, with size and time limits.
 
 use std::io;

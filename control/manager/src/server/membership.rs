@@ -7,8 +7,8 @@ use tonic::{Request, Response, Status};
 
 use super::ServerState;
 use super::authorization::{caller, source};
-use crate::leader::joins::JoinStatus;
-use crate::leader::members::MemberError;
+use crate::leader::member_removal::MemberError;
+use crate::leader::voter_promotion::JoinStatus;
 use crate::rpc::wire::membership_server::Membership;
 use crate::rpc::wire::*;
 

@@ -10,10 +10,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::ServerState;
 use super::authorization::{Caller, caller};
-use crate::raft::admission::{admit_snapshot, stopped_status};
 use crate::raft::handlers;
 use crate::raft::leader_transfer::take_over;
 use crate::raft::peer_discovery::handle_announcement;
+use crate::raft::request_validation::{admit_snapshot, stopped_status};
 use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;

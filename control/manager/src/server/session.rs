@@ -10,7 +10,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authorization::{caller, source};
-use super::node_budget::Budget;
+use super::node_limits::Budget;
 use super::{ServerState, first_message};
 use crate::raft::rollback_detection::check_node_index;
 use crate::rpc::wire::dispatcher_server::Dispatcher;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct AlertTest {
     /// The host name of the webhook.
     pub server: String,
-    pub answer: WebhookResponse,
+    pub response: WebhookResponse,
 }
 
 /// The response of a webhook that accepted a message.

@@ -35,7 +35,7 @@ pub struct AddZone {
 pub struct ZoneAdded {
     pub zone: String,
     /// The nodes that could not report whether port 53 is free, each with the reason.
-    pub not_asked: Vec<String>,
+    pub unchecked_nodes: Vec<String>,
 }
 
 /// The response to `DELETE /skep/dns/zones/NAME`.

@@ -15,7 +15,7 @@ use crate::errors::{duplicate, failed_precondition, invalid, not_found};
 use crate::restore_warning::last_modified;
 use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
-use crate::{awaited_nodes, feature_level};
+use crate::{feature_level, unmigrated_nodes};
 
 /// Refuses a node whose data path uses an IP family that no other node uses, because it could not reach them.
 fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
@@ -42,7 +42,7 @@ fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejecti
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> ApplyResult {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take =
-        |former: &Node| c.node.imported_role.is_some() && awaited_nodes::claimable_role(former).is_some();
+        |former: &Node| c.node.imported_role.is_some() && unmigrated_nodes::claimable_role(former).is_some();
     if former.as_ref().is_some_and(|former| !may_take(former)) {
         return Err(duplicate("node", &c.node.id));
     }

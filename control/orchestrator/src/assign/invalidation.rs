@@ -1,4 +1,4 @@
-//! Defines which objects each assignment depends on, so that `catalog.rs` rebuilds only the assignments that
+//! Defines which objects each assignment depends on, so that `cache.rs` rebuilds only the assignments that
 //! a change can affect.
 
 use std::collections::BTreeSet;

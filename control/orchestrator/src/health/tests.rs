@@ -6,7 +6,7 @@ use skep_model::api::status::Count;
 use skep_model::*;
 
 use super::*;
-use crate::overview::overview;
+use crate::swarm_summary::overview;
 
 fn texts(state: &ClusterState, observations: &Observations) -> Vec<String> {
     let faults = find(state, observations).into_iter();

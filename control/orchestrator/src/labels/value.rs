@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use skep_model::{Nanos, duration, parse_ip};
 
 use super::networks::parse_networks;
-use super::rules;
+use super::policy_rules;
 use crate::cron_schedule::{Schedule, find_zone};
 use crate::{constraint, devices};
 
@@ -24,7 +24,7 @@ pub enum Type {
     Address,
     Addresses,
     Networks,
-    /// See [`rules`].
+    /// See [`policy_rules`].
     IngressRules,
     EgressRules,
     ServiceNames,
@@ -49,9 +49,9 @@ impl Type {
             Type::Address => parse_ip(text).is_some(),
             Type::Addresses => text.split(',').all(|part| part.trim().parse::<IpAddr>().is_ok()),
             Type::Networks => return parse_networks(text).map(drop),
-            Type::IngressRules => return rules::parse_ingress(text).map(drop),
-            Type::EgressRules => return rules::parse_egress(text).map(drop),
-            Type::ServiceNames => return rules::check_service_names(text),
+            Type::IngressRules => return policy_rules::parse_ingress(text).map(drop),
+            Type::EgressRules => return policy_rules::parse_egress(text).map(drop),
+            Type::ServiceNames => return policy_rules::check_service_names(text),
             Type::Constraints => return constraint::parse_list(text).map(drop),
             Type::Devices => return devices::parse(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),

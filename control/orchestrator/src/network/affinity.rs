@@ -1,7 +1,7 @@
 //! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The
 //! gateway has affinity by default, because each gateway task counts rate limits separately. That default is
 //! off if the gateway is behind a proxy. The data plane applies affinity in
-//! `ebpf/programs/src/bin/datapath/row.rs`.
+//! `ebpf/programs/src/bin/datapath/backend_row.rs`.
 
 use skep_model::*;
 

@@ -1,7 +1,7 @@
 //! Decides who may connect to published ports from outside, based on each service's label
 //! `skep.ingress.allow`. `skep ingress allow` puts the same label on the swarm, where it sets the default.
 //! This module refuses a list if it is too long or has an invalid network. The data plane enforces the lists
-//! in `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! in `ebpf/programs/src/bin/datapath/allow_list.rs`.
 
 use ipnet::IpNet;
 use skep_model::*;

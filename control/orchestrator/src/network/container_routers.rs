@@ -1,6 +1,6 @@
 //! Reads the label `skep.network.sources`, which lets a container act as a router, such as a VPN server. The
 //! label lists the networks whose packets the container forwards without masquerading. The data plane applies
-//! it in `ebpf/programs/src/bin/datapath/routed.rs`.
+//! it in `ebpf/programs/src/bin/datapath/router_containers.rs`.
 
 use std::net::Ipv4Addr;
 

@@ -32,7 +32,7 @@ pub struct ZoneServerStatus {
     pub addresses: Vec<IpAddr>,
     /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken
     /// by dnsmasq (pid 812)".
-    pub obstacles: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 /// Parses the name of a zone. The result is in lower case and has no trailing dot.

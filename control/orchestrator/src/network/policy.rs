@@ -1,5 +1,5 @@
-//! Reads and validates the labels of network policy, and builds the policy's assignments. `labels/rules.rs`
-//! has the syntax of rules, and `docs/guides/network-policy.md` their meaning.
+//! Reads and validates the labels of network policy, and builds the policy's assignments.
+//! `labels/policy_rules.rs` has the syntax of rules, and `docs/guides/network-policy.md` their meaning.
 
 #[cfg(test)]
 mod tests;

@@ -7,12 +7,12 @@
 use skep_model::*;
 
 use super::round::Round;
-use crate::rollout;
 use crate::state::*;
+use crate::update_settings;
 use crate::volume_data::local_volumes;
 
-/// Returns the time until which a running task may wait on its drained node for its replacement. Returns `None`
-/// if the node is not drained, or if the task must stop now.
+/// Returns the time until which a running task may wait on its drained node for its replacement. Returns
+/// `None` if the node is not drained, or if the task must stop now.
 ///
 /// Global tasks and tasks with local data do not wait, because no other node can replace them.
 pub fn waits_until(round: &Round, task: &Task) -> Option<Timestamp> {
@@ -25,7 +25,7 @@ pub fn waits_until(round: &Round, task: &Task) -> Option<Timestamp> {
         && service.cron.is_none()
         && !task.preassigned
         && !local_volumes::is_tied(round.state, service, task);
-    let until = node.drained_at.saturating_add(rollout::deadline(service));
+    let until = node.drained_at.saturating_add(update_settings::deadline(service));
     (is_movable && is_healthy(task) && until > round.now).then_some(until)
 }
 

@@ -1,5 +1,5 @@
 //! Updates a service. Decides how many tasks are replaced at a time (`--update-parallelism`), and how long to
-//! wait between batches (`--update-delay`). `update/outcome.rs` handles failures, pause and rollback.
+//! wait between batches (`--update-delay`). `update/failure_action.rs` handles failures, pause and rollback.
 //! `update/order.rs` handles `--update-order`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
@@ -18,8 +18,8 @@
 //!   monitor time.
 //! - The update is complete when the monitor time has passed for every new task.
 
+mod failure_action;
 mod order;
-mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +28,9 @@ use skep_model::*;
 use super::restart;
 use super::round::{Round, Slots, tasks_at};
 use super::slot::{self, SlotState};
-use crate::rollout;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
+use crate::update_settings;
 
 /// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the
 /// delay plus this margin.
@@ -78,7 +78,7 @@ impl<'a> Update<'a> {
         let progress = service.update_progress.unwrap_or_default();
         let mut update = Update {
             service,
-            config: rollout::config(service),
+            config: update_settings::config(service),
             number: progress.number,
             total_slots: progress.slots,
             new_tasks: Vec::new(),
@@ -151,7 +151,7 @@ impl<'a> Update<'a> {
             Some(_) => round.now,
             None => return false,
         };
-        let monitored_until = new.ran_at.saturating_add(rollout::monitor(&self.config));
+        let monitored_until = new.ran_at.saturating_add(update_settings::monitor(&self.config));
         new.failed_at == 0 && (new.ran_at == 0 || stopped_at < monitored_until)
     }
 
@@ -164,10 +164,10 @@ impl<'a> Update<'a> {
         }
         if self.number == 0 {
             self.total_slots = self.outdated.len() as u64;
-            outcome::begin(round, self.service, self.total_slots);
+            failure_action::begin(round, self.service, self.total_slots);
         }
-        let failed = outcome::failed(&self.config, &self.new_tasks, self.total_slots);
-        if outcome::stop(round, self.service, failed, &self.waiting) {
+        let failed = failure_action::failed(&self.config, &self.new_tasks, self.total_slots);
+        if failure_action::stop(round, self.service, failed, &self.waiting) {
             return true;
         }
         let waiting = self.waiting.iter().map(|task| slot_key_of(task));
@@ -200,7 +200,7 @@ impl<'a> Update<'a> {
 
     /// Returns the slots whose old task is still draining its connections.
     fn draining_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
-        let timeout = rollout::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
+        let timeout = update_settings::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
         let mut draining = Vec::new();
         for task in &self.draining {
             let until = task.stop_requested_at.saturating_add(timeout);
@@ -236,9 +236,9 @@ impl<'a> Update<'a> {
                 UpdateOrder::StopFirst => order::stop_first(round, self.service, slot, task),
             }
         }
-        let has_begun = self.number != 0 || outcome::is_rollback(self.service);
+        let has_begun = self.number != 0 || failure_action::is_rollback(self.service);
         if has_begun && self.outdated.is_empty() && self.in_flight == 0 && self.is_over(round) {
-            outcome::complete(round, self.service);
+            failure_action::complete(round, self.service);
         }
     }
 
@@ -247,7 +247,7 @@ impl<'a> Update<'a> {
         let Some(last) = self.new_tasks.iter().map(|t| settled_at(t)).max() else {
             return true;
         };
-        let monitor = rollout::monitor(&self.config);
+        let monitor = update_settings::monitor(&self.config);
         let monitor_time = if self.config.delay >= monitor {
             self.config.delay.saturating_add(MONITOR_MARGIN)
         } else {

@@ -6,7 +6,7 @@ use skep_model::*;
 use super::world::{World, node, service_spec};
 use crate::size_limits::{self, MAX_TASKS};
 use crate::state::should_run;
-use crate::{check, explain, rollout};
+use crate::{check, explain, update_settings};
 
 fn create(spec: ServiceSpec) -> Change {
     let id = spec.name.clone();
@@ -55,7 +55,10 @@ fn max_restart_delay_is_honored() {
     let next = world.state.tasks.values().find(|task| should_run(task)).unwrap();
     assert_eq!(next.desired_state(), TaskState::Ready);
     explain::task(&world.state, next, world.now);
-    assert_eq!(rollout::deadline(&world.state.services["web"]), Nanos::MAX);
+    assert_eq!(
+        update_settings::deadline(&world.state.services["web"]),
+        Nanos::MAX
+    );
 }
 
 #[test]

@@ -8,12 +8,12 @@ use skep_model::*;
 
 use super::catalog::received;
 use super::world::{World, node, service_spec};
-use crate::assign::catalog::Catalog;
+use crate::assign::cache::Catalog;
 use crate::assign::view::View;
 use crate::plan::plan;
 use crate::shared_map::VISITS;
 use crate::state::*;
-use crate::{floating_ip, gateway, overview, snapshot};
+use crate::{floating_ip, gateway, snapshot, swarm_summary};
 
 const NODES: usize = 20;
 const REPLICAS: u64 = 10;
@@ -231,10 +231,12 @@ fn idle_services_are_skipped_while_others_stay_busy() {
 #[test]
 fn counting_the_tasks_of_all_services_reads_each_task_once() {
     let mut leader = Leader::new(NODES, 30);
-    leader.count("count", |leader| overview::services(&leader.world.state).len());
-    for counted in overview::services(&leader.world.state) {
+    leader.count("count", |leader| {
+        swarm_summary::services(&leader.world.state).len()
+    });
+    for counted in swarm_summary::services(&leader.world.state) {
         assert_eq!(
-            overview::ServiceStatus::new(&leader.world.state, counted.service),
+            swarm_summary::ServiceStatus::new(&leader.world.state, counted.service),
             counted.status
         );
     }

@@ -17,7 +17,7 @@
 
 use std::cmp::Reverse;
 
-use skep_ebpf_common::state::TCP;
+use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::{Address, FLOW_MESH, FlowKey};
 
 const STALE_AFTER_S: u32 = 900;

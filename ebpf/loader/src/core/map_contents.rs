@@ -1,6 +1,6 @@
 //! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their
 //! tasks, floating IPs. While a task drains after leaving its service, the maps still give it the
-//! service's VIP. Published ports are written by `datapath/publish.rs`.
+//! service's VIP. Published ports are written by `datapath/published_ports.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

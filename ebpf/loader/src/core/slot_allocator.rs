@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 
 use crate::core::free_list::FreeList;
-use crate::core::published::{Group, RowInputs};
+use crate::core::port_groups::{Group, RowInputs};
 
 /// The max number of rows that all lookup tables in use may have together. The remaining rows are kept free,
 /// because an updated table is written before the old one is released.

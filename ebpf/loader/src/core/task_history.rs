@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_ebpf_common::{TaskValue, VERSIONS_PER_S, is_recent};
 
-use crate::core::rows::MAX_TASKS;
+use crate::core::backend_rows::MAX_TASKS;
 
 /// Returns the task list's version for a change at `now` (CLOCK_MONOTONIC). The result is higher than
 /// `previous`.

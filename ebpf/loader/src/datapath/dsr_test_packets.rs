@@ -5,7 +5,7 @@ use aya::maps::{Map, MapData, MapError, Queue};
 use skep_ebpf_common::FOREIGN_LENGTH;
 
 use super::{Datapath, DatapathError};
-use crate::io::table::MapsError;
+use crate::io::typed_map::MapsError;
 
 const MAP: &str = "FOREIGN";
 

@@ -1,5 +1,5 @@
 //! Samples the flows on this node while `skep flows` runs. Loads the sampling programs, reads their samples,
-//! and removes the programs again. `ebpf/programs/src/bin/datapath/watch.rs` decides which packets are
+//! and removes the programs again. `ebpf/programs/src/bin/datapath/flow_monitor.rs` decides which packets are
 //! sampled.
 
 use std::net::{IpAddr, SocketAddr};
@@ -13,11 +13,11 @@ use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
 use super::{Datapath, DatapathError};
 use crate::io::program_loader;
 use crate::io::raw_map::from_bytes;
-use crate::io::table::{MapsError, is_absent};
+use crate::io::typed_map::{MapsError, is_absent};
 
 const WATCH: &str = "WATCH";
 const SAMPLES: &str = "SAMPLES";
-const WINDOW: &str = "PIECE";
+const WINDOW: &str = "SAMPLE_WINDOW";
 
 /// A sample of one connection's packets in one direction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,13 +1,13 @@
 //! Maintains the flow tables. Removes closed and expired flows, and evicts flows from a full table. Also
-//! reports how full the tables are, and counts a task's open connections. `ebpf/common/src/state.rs` has the
-//! idle timeouts, `core/flow_eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
+//! reports how full the tables are, and counts a task's open connections. `ebpf/common/src/flow_state.rs` has
+//! the idle timeouts, `core/flow_eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
-use skep_ebpf_common::state::{TCP, is_open, lifetime_s};
+use skep_ebpf_common::flow_state::{TCP, is_open, lifetime_s};
 use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue};
 
 use super::{Datapath, DatapathError};

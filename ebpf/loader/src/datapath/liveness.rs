@@ -9,7 +9,7 @@ use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TI
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::io::table;
+use crate::io::typed_map;
 
 /// Separate handles to `MARKS` and `HOLDERS`, for use on any thread. The entries outlive this value.
 pub struct Liveness {
@@ -31,8 +31,8 @@ impl Datapath {
     /// When the pinned maps cannot be opened.
     pub fn liveness(&self) -> Result<Liveness, DatapathError> {
         Ok(Liveness {
-            marks: table::open_pinned(&self.pins, "MARKS")?,
-            active_nodes: table::open_pinned(&self.pins, "HOLDERS")?,
+            marks: typed_map::open_pinned(&self.pins, "MARKS")?,
+            active_nodes: typed_map::open_pinned(&self.pins, "HOLDERS")?,
         })
     }
 
@@ -56,11 +56,11 @@ impl Liveness {
     /// When the map cannot be written.
     pub fn mark(&mut self, node: u32, alive: bool) -> Result<(), DatapathError> {
         if !alive {
-            return Ok(table::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
+            return Ok(typed_map::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
         }
         if self.marked()?.contains(&node) {
             let recovered_s = Datapath::now()?.as_secs() as u32 + RECOVERY_TIME_S;
-            table::insert(&mut self.marks, "MARKS", node, recovered_s)?;
+            typed_map::insert(&mut self.marks, "MARKS", node, recovered_s)?;
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn mark_agent_down(&mut self, node: u32) -> Result<(), DatapathError> {
-        Ok(table::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
+        Ok(typed_map::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
     }
 
     /// Returns the nodes that are marked as dead, or as running without their agent.
@@ -79,7 +79,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be read.
     pub fn marked(&self) -> Result<std::collections::BTreeSet<u32>, DatapathError> {
-        let nodes = table::keys(&self.marks, "MARKS")?.into_iter();
+        let nodes = typed_map::keys(&self.marks, "MARKS")?.into_iter();
         let is_marked = |node: &u32| {
             self.marks
                 .get(node, 0)
@@ -105,7 +105,7 @@ impl Liveness {
             updated_s: Datapath::now()?.as_secs() as u32,
             until_ns: until_ns.unwrap_or(0),
         };
-        Ok(table::insert(
+        Ok(typed_map::insert(
             &mut self.active_nodes,
             "HOLDERS",
             self::address(address),
@@ -125,7 +125,7 @@ impl Liveness {
             updated_s: 0,
             until_ns: until_ns.unwrap_or(0),
         };
-        Ok(table::insert(
+        Ok(typed_map::insert(
             &mut self.active_nodes,
             "HOLDERS",
             self::address(address),
@@ -138,7 +138,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn forget(&mut self, address: IpAddr) -> Result<(), DatapathError> {
-        Ok(table::remove(
+        Ok(typed_map::remove(
             &mut self.active_nodes,
             "HOLDERS",
             &self::address(address),

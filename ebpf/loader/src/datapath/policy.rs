@@ -10,7 +10,7 @@ use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationK
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::io::table::{MapsError, insert, is_absent, open_pinned, remove};
+use crate::io::typed_map::{MapsError, insert, is_absent, open_pinned, remove};
 
 const RESOLVED: &str = "RESOLVED";
 const VIOLATIONS: &str = "VIOLATIONS";
@@ -78,8 +78,8 @@ impl ResolvedAddresses {
         Ok(insert(&mut self.map, RESOLVED, key, value)?)
     }
 
-    /// Removes the expired addresses. A service that has reached its limit also loses the quarter that expires
-    /// first. Open connections are not affected.
+    /// Removes the expired addresses. A service that has reached its limit also loses the quarter that
+    /// expires first. Open connections are not affected.
     fn sweep(&mut self, now_s: u32) -> Result<(), DatapathError> {
         let mut by_subject: BTreeMap<u64, Vec<(u32, EgressKey)>> = BTreeMap::new();
         for entry in self.map.iter() {
@@ -124,8 +124,8 @@ impl Datapath {
         })
     }
 
-    /// Returns the number of packets from local containers that violated a rule. The map holds the most recent
-    /// 2,048 combinations of client, server and rule.
+    /// Returns the number of packets from local containers that violated a rule. The map holds the most
+    /// recent 2,048 combinations of client, server and rule.
     ///
     /// # Errors
     /// When the pinned map cannot be read.

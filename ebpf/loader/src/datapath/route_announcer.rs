@@ -1,5 +1,5 @@
 //! Announces this node's *displaced* flows: those whose hash now selects another node. Other nodes store the
-//! announcements as flow routes. Also removes expired routes. `core/routes.rs` has the rules.
+//! announcements as flow routes. Also removes expired routes. `core/flow_routes.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,7 +11,7 @@ use skep_ebpf_common::{
 };
 
 use super::{Datapath, DatapathError, FlowTables};
-use crate::core::routes::{ROUTE_TTL_S, Service, is_expired, route_key};
+use crate::core::flow_routes::{ROUTE_TTL_S, Service, is_expired, route_key};
 use crate::io::packet_socket::PacketSocket;
 use crate::io::raw_map::{RawMap, bytes, from_bytes};
 

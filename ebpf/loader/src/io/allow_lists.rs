@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use skep_ebpf_common::{AllowedKey, KEY_V6};
 
 use crate::core::map_contents::address;
-use crate::io::table::{MapsError, is_absent, open};
+use crate::io::typed_map::{MapsError, is_absent, open};
 
 const NAME: &str = "ALLOWED";
 /// The number of key bits that precede the address. They hold the set's number.

@@ -7,7 +7,7 @@ use skep_ebpf_common::{EgressKey, Ports};
 
 use crate::core::diff::diff;
 use crate::core::policy::EgressNetworks;
-use crate::io::table::{MapsError, is_absent, open};
+use crate::io::typed_map::{MapsError, is_absent, open};
 
 const NAME: &str = "EGRESS_NETWORKS";
 

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use skep_ebpf_common::state::HalfOpen;
-use skep_ebpf_common::state::is_open;
+use skep_ebpf_common::flow_state::HalfOpen;
+use skep_ebpf_common::flow_state::is_open;
 use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
 
 use crate::io::raw_map::{AddOutcome, RawMap, RawMapError, bytes, from_bytes};

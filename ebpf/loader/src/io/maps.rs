@@ -15,7 +15,7 @@ use crate::core::map_contents::{Contents, content_maps};
 use crate::io::allow_lists::AllowedSets;
 use crate::io::egress_networks::EgressTable;
 use crate::io::network_set::NetworkSet;
-use crate::io::table::{MapsError, Table, open, remove};
+use crate::io::typed_map::{MapsError, Table, open, remove};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
 const SIZES: &[(&str, usize, usize)] = &[

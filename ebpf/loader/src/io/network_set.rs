@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use skep_ebpf_common::AllowedKey;
 
 use crate::io::allow_lists::{Prefix, prefix};
-use crate::io::table::{MapsError, is_absent, open};
+use crate::io::typed_map::{MapsError, is_absent, open};
 
 pub struct NetworkSet {
     name: &'static str,

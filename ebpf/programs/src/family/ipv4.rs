@@ -1,15 +1,15 @@
 //! Reads and writes IPv4 headers, and detects malformed ones. Chooses the type and code of ICMP errors.
-//! Recognizes loopback, multicast and broadcast addresses. `bin/datapath/reply.rs` decides when an ICMP error
-//! is sent.
+//! Recognizes loopback, multicast and broadcast addresses. `bin/datapath/reject.rs` decides when an ICMP
+//! error is sent.
 
 use skep_ebpf_common::Address;
 
 use super::{IcmpError, Ip, QuotedHeader};
 use crate::checksum::{finish, sum};
 use crate::headers::{
-    ETHERTYPE_IPV4, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMP,
-    ICMP_ECHO_REPLY, ICMP_ECHO_REQUEST, ICMP_PARAMETER, ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE, TCP, Tuple,
-    UDP,
+    ETHERTYPE_IPV4, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_UNFRAGMENTED, Headers,
+    ICMP, ICMP_ECHO_REPLY, ICMP_ECHO_REQUEST, ICMP_PARAMETER, ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE, TCP,
+    Tuple, UDP,
 };
 use crate::packet::{AccessError, L3, Packet};
 
@@ -91,7 +91,7 @@ impl Ip for u32 {
             } else if fragment & 0x2000 != 0 {
                 FORM_FIRST_FRAGMENT
             } else {
-                FORM_WHOLE
+                FORM_UNFRAGMENTED
             },
             ..Headers::default()
         };

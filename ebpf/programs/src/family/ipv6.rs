@@ -1,13 +1,13 @@
 //! Reads and writes IPv6 headers, and limits their extension headers. Chooses the type and code of ICMPv6
-//! errors. Recognizes loopback and multicast addresses. `bin/datapath/reply.rs` decides when an ICMP error is
-//! sent.
+//! errors. Recognizes loopback and multicast addresses. `bin/datapath/reject.rs` decides when an ICMP error
+//! is sent.
 
 use skep_ebpf_common::Address;
 
 use super::{IcmpError, Ip, QuotedHeader};
 use crate::headers::{
-    ETHERTYPE_IPV6, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMPV6,
-    TCP, Tuple, UDP,
+    ETHERTYPE_IPV6, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_UNFRAGMENTED, Headers,
+    ICMPV6, TCP, Tuple, UDP,
 };
 use crate::packet::{AccessError, L3, Packet};
 
@@ -124,7 +124,7 @@ impl Ip for Address {
             l4: (L3 + 40) as u8,
             // In IPv6, routers never fragment packets.
             dont_fragment: 1,
-            form: FORM_WHOLE,
+            form: FORM_UNFRAGMENTED,
             ..Headers::default()
         };
         packet
@@ -277,7 +277,7 @@ mod tests {
             assert_eq!(headers.datagram, u32::from_ne_bytes([1, 2, 3, 4]));
             headers.form
         };
-        assert_eq!(form(UDP, 0), FORM_WHOLE);
+        assert_eq!(form(UDP, 0), FORM_UNFRAGMENTED);
         assert_eq!(form(UDP, 1), FORM_FIRST_FRAGMENT);
         assert_eq!(form(UDP, 8), FORM_LATER_FRAGMENT);
         assert_eq!(form(TCP, 8), FORM_OVERLAPPING);

@@ -1,6 +1,6 @@
 //! The inputs and the state of the task selection for one packet.
 
-use skep_ebpf_common::ranking::{Candidate, column_of};
+use skep_ebpf_common::rendezvous_hash::{Candidate, column_of};
 use skep_ebpf_common::{Cursor, MARK_GONE, MARK_SILENT, RouteValue, Row};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub trait Node {
     /// Calls `mesh::visit`. This is a trait method so that the eBPF program can put the call into a separate
     /// function.
     fn visit(&mut self);
-    /// Calls `search::step` while the action is [`Action::Miss`].
+    /// Calls `flow_search::step` while the action is [`Action::Miss`].
     fn search(&mut self);
 }
 

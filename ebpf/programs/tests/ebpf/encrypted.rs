@@ -77,7 +77,7 @@ fn published_ports_take_the_tunnel_where_the_mesh_is_encrypted() {
         target_port: 80,
         seed: 7,
         rows_log2: 4,
-        algorithm: rows::ALGORITHM,
+        algorithm: backend_rows::ALGORITHM,
         ingress_vni: INGRESS,
         flags: 0,
         floating_ip: None,

@@ -125,7 +125,7 @@ fn full_lifecycle(hook: Hook) {
 
     // One port that this version cannot serve does not affect the others.
     lab.tables.published.push(PublishedEntry {
-        algorithm: rows::ALGORITHM + 1,
+        algorithm: backend_rows::ALGORITHM + 1,
         ..published(9090, [(address(3), 1)])
     });
     lab.tables.services[0].backends.pop();

@@ -123,7 +123,7 @@ fn has_table(lab: &Lab, port: u16) -> bool {
 
 /// The nodes of the serving tasks in the client's row, as the loader ranks them.
 fn ranked(entry: &PublishedEntry, source_port: u16) -> Vec<u32> {
-    let candidates = entry.tasks.iter().map(|task| rows::Candidate {
+    let candidates = entry.tasks.iter().map(|task| backend_rows::Candidate {
         task_hash: task.task_hash,
         node: task.node,
         draining: task.draining,
@@ -138,7 +138,7 @@ fn ranked(entry: &PublishedEntry, source_port: u16) -> Vec<u32> {
         entry.published_port.to_be(),
         UDP,
     );
-    let rows = rows::build(entry.seed, entry.rows_log2, &candidates);
+    let rows = backend_rows::build(entry.seed, entry.rows_log2, &candidates);
     let row = rows[hash as usize % rows.len()].tasks.into_iter();
     let tasks = row
         .filter(|index| *index != NO_TASK)

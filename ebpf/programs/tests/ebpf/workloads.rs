@@ -42,7 +42,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
         target_port: 80,
         seed: 42,
         rows_log2: 8,
-        algorithm: rows::ALGORITHM,
+        algorithm: backend_rows::ALGORITHM,
         ingress_vni: INGRESS,
         flags: 0,
         floating_ip: None,

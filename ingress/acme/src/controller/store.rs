@@ -114,7 +114,7 @@ impl CertificateStore {
 
     pub async fn publish_challenge(&self, server: &str, challenge: &PendingChallenge) -> StoreResult {
         let name = object_name(
-            "gateway-answer",
+            "gateway-challenge",
             &challenge.domain,
             challenge.authorization.as_bytes(),
         );

@@ -73,7 +73,7 @@ mod tests {
     fn object_names_are_valid() {
         let long = format!("*.{}.example.com,b.example.com", "a".repeat(60));
         for what in ["*.example.com", "shop", "", &long, "münchen.example"] {
-            let name = object_name("gateway-answer", what, b"x");
+            let name = object_name("gateway-challenge", what, b"x");
             assert!(name.len() <= 64, "{name}");
             assert!(
                 name.bytes()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::PayloadKind;
 
 use super::certificate::Certificate;
-use super::desired::DesiredCertificate;
+use super::domain_sets::DesiredCertificate;
 use super::inventory::{Inventory, NameIndex, Order, StoredCertificate};
 use super::names::Names;
 use super::order_progress::Progress;

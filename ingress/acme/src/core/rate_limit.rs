@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::desired::DesiredCertificate;
+use super::domain_sets::DesiredCertificate;
 use super::inventory::{IMPORTED, Inventory};
 use super::names::Names;
 

@@ -9,8 +9,8 @@ use skep_host::time::format_time;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 
-use super::desired::{DesiredCertificate, desired_certificates, routing_table};
 use super::dns_challenge::StoredDnsChallenge;
+use super::domain_sets::{DesiredCertificate, desired_certificates, routing_table};
 use super::inventory::{
     IMPORTED, Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory,
 };
@@ -26,7 +26,7 @@ pub struct CertificateList {
     /// The ACME server's directory URL, if ordering is on.
     pub server: Option<String>,
     /// Why no certificates are ordered.
-    pub obstacle: Option<String>,
+    pub error: Option<String>,
     pub certificates: Vec<CertificateRow>,
     pub dns_challenges: Vec<DnsChallengeRow>,
 }
@@ -102,10 +102,10 @@ fn build_list(
     match policy {
         Policy::Order(server) => list.server = Some(server.url.clone()),
         Policy::Off => {
-            list.obstacle =
+            list.error =
                 Some("no certificate is ordered: switch it on with 'skep gateway on --acme on'".into())
         }
-        Policy::Blocked(reason) => list.obstacle = Some(format!("no certificate is ordered: {reason}")),
+        Policy::Blocked(reason) => list.error = Some(format!("no certificate is ordered: {reason}")),
     }
     list.certificates.extend(
         inventory

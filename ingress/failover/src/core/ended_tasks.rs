@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::Part;
-use super::message::part::MAX_HASHES;
+use super::message::extensions::MAX_HASHES;
 
 /// The max number of chunks per list, enough for 7,680 tasks. It bounds the work that one peer can cause on
 /// the probe thread.

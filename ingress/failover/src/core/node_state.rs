@@ -11,7 +11,7 @@ use super::detector::{FailureDetector, INTERVAL};
 use super::ended_tasks::Withdrawn;
 use super::lease::{Context, Environment, Leases};
 use super::lease_status::LeaseStatus;
-use super::message::part::MAX_NODES;
+use super::message::extensions::MAX_NODES;
 use super::message::{MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
 use super::probe_spec::ProbeSpec;

@@ -18,7 +18,7 @@ use crate::core::path_fault::PathFault;
 use crate::core::probe_spec::ProbeSpec;
 use crate::io::callbacks::Sink;
 use crate::io::echo::EchoSocket;
-use crate::io::thread::{Outputs, Prober};
+use crate::io::probe_loop::{Outputs, Prober};
 use crate::io::{clock, send_buffer};
 
 /// The default UDP port. It is Swarm's gossip port, which firewalls already allow.

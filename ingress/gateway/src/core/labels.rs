@@ -6,10 +6,10 @@
 //! labels of Traefik v1.
 
 mod group;
+mod load_balancers;
 mod names;
 mod published_ports;
 mod routers;
-mod targets;
 mod traefik_v1;
 mod value_parser;
 
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use super::label_problem::{Problem, Severity};
 use crate::feed::Labels;
 pub use group::{MiddlewareSpec, group_labels};
+pub use load_balancers::{Scheme, Sticky, TargetSpec};
 pub use names::{lookup_key, normalize};
 pub use routers::{RouterSpec, ServiceRef};
-pub use targets::{Scheme, Sticky, TargetSpec};
 pub use value_parser::{Fields, Options, flag, list};
 
 /// The parsed labels of one service.
@@ -85,7 +85,7 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         None => Exposure::No,
     };
     let port = grouped.general.get("skep.http.port").map(String::as_str);
-    let targets = targets::parse(&name, grouped.services, port, &mut problems);
+    let targets = load_balancers::parse(&name, grouped.services, port, &mut problems);
     // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or
     // has labels for v1.
     let has_port = targets.iter().any(|target| target.port.is_ok());

@@ -11,7 +11,7 @@ mod error_pages;
 mod forward_auth;
 mod headers;
 mod in_flight;
-mod paths;
+mod path_rewrite;
 mod proxy_options;
 mod rate_limit;
 mod redirects;
@@ -30,7 +30,7 @@ type Build = fn(&Options<'_>, &Settings) -> Result<Arc<dyn Middleware>, String>;
 
 /// All kinds of middleware except `chain`, which is only a list of other middlewares (see [`registry`]).
 const KINDS: &[(&str, Build)] = &[
-    ("addprefix", paths::add_prefix),
+    ("addprefix", path_rewrite::add_prefix),
     ("basicauth", basic_auth::build),
     ("buffering", proxy_options::buffering),
     ("circuitbreaker", proxy_options::noop),
@@ -45,11 +45,11 @@ const KINDS: &[(&str, Build)] = &[
     ("ratelimit", rate_limit::build),
     ("redirectregex", redirects::regex),
     ("redirectscheme", redirects::scheme),
-    ("replacepath", paths::replace_path),
-    ("replacepathregex", paths::replace_path_regex),
+    ("replacepath", path_rewrite::replace_path),
+    ("replacepathregex", path_rewrite::replace_path_regex),
     ("retry", proxy_options::retry),
-    ("stripprefix", paths::strip_prefix),
-    ("stripprefixregex", paths::strip_prefix_regex),
+    ("stripprefix", path_rewrite::strip_prefix),
+    ("stripprefixregex", path_rewrite::strip_prefix_regex),
 ];
 
 /// Builds a middleware from its labels `traefik.http.middlewares.NAME.*`.

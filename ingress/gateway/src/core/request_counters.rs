@@ -64,7 +64,7 @@ impl Meter {
             _ => counter.swap(0, Ordering::Relaxed),
         };
         let counts = Counts {
-            answers: self.responses.each_ref().map(take),
+            responses: self.responses.each_ref().map(take),
             durations: self.durations.each_ref().map(take),
             microseconds: take(&self.microseconds),
             received: take(&self.received),
@@ -124,7 +124,7 @@ mod tests {
         let [RouterCounts { counts, .. }] = &counted[..] else {
             panic!("{counted:?}");
         };
-        assert_eq!(counts.answers, [1, 2, 0, 0, 1]);
+        assert_eq!(counts.responses, [1, 2, 0, 0, 1]);
         assert_eq!((counts.received, counts.sent), (8, 16));
         let first = &counts.durations[..2];
         let last = counts.durations[DURATION_BUCKETS.len()];

@@ -52,7 +52,7 @@ async fn requests_are_counted_once_across_workers() {
     fixture.stop().await;
 
     let counted = fixture.counted().await;
-    let responses = |router: &str| counted.get(router).map(|counts| counts.answers);
+    let responses = |router: &str| counted.get(router).map(|counts| counts.responses);
     assert_eq!(responses("web"), Some([0, 12, 0, 1, 0]));
     assert_eq!(responses("secure"), Some([0, 0, 0, 0, 1]));
     assert_eq!(responses(""), Some([0, 0, 0, 1, 0]), "no router has it");

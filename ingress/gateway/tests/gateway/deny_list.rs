@@ -59,7 +59,7 @@ async fn a_banned_client_is_refused_whatever_it_claims() {
     assert_eq!(status(&fixture, PROXY, "192.0.2.9").await, "200");
     fixture.stop().await;
     assert_eq!(
-        fixture.counted().await["deny-list@internal"].answers,
+        fixture.counted().await["deny-list@internal"].responses,
         [0, 0, 0, 5, 0]
     );
 }

@@ -147,7 +147,7 @@ async fn full_gateway_evicts_to_admit_new_clients() {
     fixture.stop().await;
     let counted = fixture.counted().await;
     assert_eq!(
-        counted["web"].answers.iter().sum::<u64>(),
+        counted["web"].responses.iter().sum::<u64>(),
         82,
         "evicted requests are counted too"
     );

@@ -75,7 +75,7 @@ tests:
     interval: 30s
     input_series:
       - {series: 'skep_managers', values: '2x60'}
-      - {series: 'skep_managers_answering', values: '2x60'}
+      - {series: 'skep_managers_reachable', values: '2x60'}
       - {series: 'skep_managers_spare', values: '0x60'}
       - {series: 'skep_raft_has_leader', values: '1x60'}
     promql_expr_test:

@@ -96,8 +96,8 @@ pub fn print_row(title: &str, session: &Session, tasks: &[TaskContainer], killed
 pub fn print_query_results(results: &AvailabilityReport) {
     println!(
         "the address itself: {} of {} requests were answered, one every {} ms; longest gap {:.3} s",
-        results.answered,
-        results.asked,
+        results.received,
+        results.sent,
         QUERY_INTERVAL.as_millis(),
         results.longest_gap_ms as f64 / 1000.0
     );

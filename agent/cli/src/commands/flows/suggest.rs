@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use skep_ebpf_loader::is_public;
 use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL};
 use skep_orchestrator::gateway;
-use skep_orchestrator::labels::rules::{MAX_PORT_RANGES, NONE};
+use skep_orchestrator::labels::policy_rules::{MAX_PORT_RANGES, NONE};
 use skep_orchestrator::network::policy::AUDIT_LABEL;
 
 /// The first port that Linux gives to clients by default.
@@ -136,7 +136,7 @@ fn label_value(peers: &Peers) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_orchestrator::labels::rules::{parse_egress, parse_ingress};
+    use skep_orchestrator::labels::policy_rules::{parse_egress, parse_ingress};
 
     use super::*;
 

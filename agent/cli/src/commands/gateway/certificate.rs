@@ -156,7 +156,7 @@ fn format_certificates(list: &CertificateList) -> String {
         [] => "no certificate, and no host that wants one".to_string(),
         _ => rows.to_string(),
     };
-    match &list.obstacle {
+    match &list.error {
         Some(blocker) => format!("{rows}\n\n{blocker}"),
         None => rows,
     }
@@ -271,7 +271,7 @@ mod tests {
         );
         let response = CertificateList {
             certificates: vec![row],
-            obstacle: Some("no certificate is ordered: port 80".into()),
+            error: Some("no certificate is ordered: port 80".into()),
             ..CertificateList::default()
         };
         let shown = format_certificates(&response);

@@ -183,8 +183,8 @@ async fn set(options: SetOptions) -> anyhow::Result<()> {
             .context("the new provider is in use, but the old one is still stored")?;
     }
     say!("{domain} is validated through {}", challenge.provider);
-    if let Some(obstacle) = fetch_list().await?.obstacle {
-        say_error!("{obstacle}");
+    if let Some(error) = fetch_list().await?.error {
+        say_error!("{error}");
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use skep_gateway::core::report::{Report, RouterRow};
+use skep_gateway::core::route_status::{Report, RouterRow};
 use skep_gateway::core::settings::Settings;
 use skep_gateway::core::table::Table;
 use skep_gateway::feed::Labels;

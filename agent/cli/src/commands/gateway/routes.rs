@@ -15,8 +15,8 @@ use skep_client::output::{Format, Output};
 use skep_gateway::core::label_problem::Severity;
 use skep_gateway::core::middleware_chain::Step;
 use skep_gateway::core::middlewares;
-use skep_gateway::core::report::Report;
 use skep_gateway::core::request::Request;
+use skep_gateway::core::route_status::Report;
 use skep_gateway::core::settings::Settings;
 use skep_gateway::core::table::{RouteDecision, Router, Table};
 use skep_gateway::feed::Feed;
@@ -196,7 +196,7 @@ fn explain(router: &Router, request: &Request<'_>) {
             }
         }
         Step::Subrequest(subrequest) => match &subrequest.host {
-            Some(host) => say!("subrequest  {} ({})", subrequest.uri, host.meant),
+            Some(host) => say!("subrequest  {} ({})", subrequest.uri, host.display_names),
             None => say!("subrequest  {}", subrequest.uri),
         },
         Step::Forward(changes) => {

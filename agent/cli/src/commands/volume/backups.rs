@@ -9,8 +9,8 @@ use skep_client::prompt::confirm;
 use skep_host::{say, say_error};
 use skep_model::{SECOND, VolumeJobKind};
 use skep_storage::backups::Backup;
+use skep_volume::backup_requests::{Request, VolumeLocation};
 use skep_volume::replication::requests::{NearestRecoveryPoint, Request as ReplicationRequest};
-use skep_volume::requests::{Request, VolumeLocation};
 
 use super::jobs::{self, DataSource, request};
 use super::replication;

@@ -5,8 +5,8 @@ use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::BackupRef;
 use skep_orchestrator::volume::data_choice::Choice;
+use skep_volume::backup_requests::Request;
 use skep_volume::identity::requests::{ChooseRequest, VolumeDescription};
-use skep_volume::requests::Request;
 
 use super::backups;
 use super::jobs::request;

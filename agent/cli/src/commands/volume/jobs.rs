@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use skep_host::time::format_time;
 use skep_host::{say, say_error};
 use skep_model::{RecoveryPoint, VolumeJobKind};
-use skep_volume::requests::{JobRow, Request, VolumeLocation};
+use skep_volume::backup_requests::{JobRow, Request, VolumeLocation};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::stats::format_bytes;

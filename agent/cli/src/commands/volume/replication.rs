@@ -9,8 +9,8 @@ use skep_host::say;
 use skep_model::SECOND;
 use skep_orchestrator::duration::format_age;
 use skep_orchestrator::volume::replication::labels::{NODES, parse_interval};
+use skep_volume::backup_requests;
 use skep_volume::replication::requests::{FailoverProposal, Overview, ReplicationRow, Request};
-use skep_volume::requests;
 
 use super::{jobs, moves};
 use crate::commands::stats::format_bytes;
@@ -67,7 +67,7 @@ pub struct FailoverOptions {
 }
 
 pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
-    jobs::request(requests::Request::Replication(request)).await
+    jobs::request(backup_requests::Request::Replication(request)).await
 }
 
 pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {

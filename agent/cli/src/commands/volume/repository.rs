@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
 use skep_host::{say, say_error};
+use skep_volume::backup_requests::{ProbeResult, RepositoryConfig, RepositoryInfo, Request};
 use skep_volume::backups::other_swarms::NONE;
-use skep_volume::requests::{ProbeResult, RepositoryConfig, RepositoryInfo, Request};
 
 use super::jobs::request;
 

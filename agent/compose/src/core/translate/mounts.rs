@@ -7,7 +7,7 @@ use anyhow::bail;
 use skep_model::*;
 
 use super::context::{Context, FileInfo, pin_to, pinned_node};
-use super::payloads;
+use super::secrets_configs;
 use crate::core::project;
 
 /// The max size of a file that becomes a config, in bytes.
@@ -156,7 +156,7 @@ fn to_config(cx: &mut Context, mount: &project::Mount) -> anyhow::Result<Payload
         data: cx.client.read(&mount.source)?.into(),
         templating: None,
     };
-    payloads::add(cx, PayloadKind::Config, spec)?;
+    secrets_configs::add(cx, PayloadKind::Config, spec)?;
     Ok(PayloadReference {
         name,
         file: Some(FileTarget {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_network::core::port_forwarding::table::ForwardingTable;
 
 /// Marks a line that holds a response. All other lines are for the user.
-pub const RESPONSE_PREFIX: &str = "skep-answer: ";
+pub const RESPONSE_PREFIX: &str = "skep-response: ";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A request to one host of the migration. Every request is idempotent. Bytes are base64-encoded.

@@ -31,9 +31,9 @@ use crate::engine::engine_api::EngineApi;
 use crate::engine::in_place::{
     agent_info, rename, saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
+use crate::engine::reverse_sync::skep_state;
 use crate::engine::shared_steps::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
 use crate::engine::undo::restore_swarm_dir;
-use crate::engine::write_back::skep_state;
 use crate::engine::{downtime, inventory, progress, prune_holds, swarm_dir_backup};
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an

@@ -14,7 +14,7 @@ use skep_host::say;
 use skep_model::{Availability, Command, NodeState, Role, TaskState};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, is_job};
-use skep_orchestrator::{awaited_nodes, snapshot};
+use skep_orchestrator::{snapshot, unmigrated_nodes};
 use tokio::time::sleep;
 
 use super::migrator::{Migrator, ObservedState, REQUEST_DRAIN_DELAY, SWARM_TIMEOUT, TASK_TIMEOUT};
@@ -290,7 +290,7 @@ impl Migrator {
             .get(manager)
             .context("the manager is no node")?;
         let join = HostRequest::Join {
-            token: awaited_nodes::join_token(&cluster.manager_token, &host.id),
+            token: unmigrated_nodes::join_token(&cluster.manager_token, &host.id),
             manager: manager.manager_address.clone(),
             address,
         };

@@ -29,8 +29,8 @@ use crate::engine::encrypted_state::SealedState;
 use crate::engine::engine_api::EngineApi;
 use crate::engine::prune_holds::NOT_ALL_RUNNING;
 use crate::engine::retry::retry;
+use crate::engine::reverse_sync;
 use crate::engine::shared_steps::ConsentOptions;
-use crate::engine::write_back;
 
 type Names = BTreeSet<String>;
 
@@ -176,7 +176,7 @@ impl Migrator {
         self.restore_nodes().await?;
         say!("  starting the services in Docker Swarm");
         let compare = || difference(&backup.state, &self.read_old()?, only);
-        write_back::write_with_retry(&engine_socket(None), compare).await?;
+        reverse_sync::write_with_retry(&engine_socket(None), compare).await?;
         Ok(backup)
     }
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use skep_host::core::prometheus::{Label, TextEncoder, seconds};
 use skep_model::{Service, TaskUsageStats};
-use skep_orchestrator::overview::{self, ServiceTasks};
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 
 use super::node_exporter::HostStats;
 use super::swarm::{STACK_LABEL, mode};
@@ -162,7 +162,7 @@ pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
 /// Writes the service metrics of swarm-scheduler-exporter. Only one manager may write them, because
 /// dashboards sum them.
 pub fn services(text: &mut TextEncoder, state: &ClusterState) {
-    let services = overview::services(state);
+    let services = swarm_summary::services(state);
     let mut desired = text.gauge(
         "swarm_service_desired_replicas",
         "Tasks that the service shall have.",

@@ -9,8 +9,8 @@ use skep_host::core::prometheus::{Label, TextEncoder};
 use skep_manager::LogStats;
 use skep_model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
 use skep_orchestrator::health::{self, HealthIssue};
-use skep_orchestrator::overview::{self, ServiceTasks, members, quorum};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
+use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
 
 use super::access::unique_names;
 
@@ -70,7 +70,7 @@ impl TaskFailures {
 pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics, failures: &TaskFailures) {
     if facts.is_current {
         let names = unique_names(members(state).map(|node| (node.id.as_str(), node_name(node))));
-        let counted = overview::services(state);
+        let counted = swarm_summary::services(state);
         nodes(text, state, &names, facts);
         services(text, &counted, failures);
         updates_and_schedules(text, &counted, facts);
@@ -208,7 +208,7 @@ fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics
     let reachable = managers.good;
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);
-    text.gauge("skep_managers_answering", "Reachable managers.")
+    text.gauge("skep_managers_reachable", "Reachable managers.")
         .add(&[], reachable);
     let help = "How many more managers may fail before the swarm takes no changes.";
     text.gauge("skep_managers_spare", help)

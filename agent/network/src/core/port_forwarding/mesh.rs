@@ -78,7 +78,7 @@ mod tests {
             target_port: 80,
             seed: 0,
             rows_log2: 0,
-            algorithm: skep_ebpf_loader::rows::ALGORITHM,
+            algorithm: skep_ebpf_loader::backend_rows::ALGORITHM,
             ingress_vni: 0,
             flags: 0,
             floating_ip: None,

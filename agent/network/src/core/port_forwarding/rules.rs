@@ -23,7 +23,7 @@ use super::host::{
 use crate::core::constants::RESOLVER;
 use crate::core::links::NAME_PREFIX;
 use crate::core::port_forwarding::table::{ForwardedPort, Transport};
-use crate::core::ports::ranges;
+use crate::core::published_ports::ranges;
 
 /// The name of the nftables table. It is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_passing";
@@ -237,7 +237,7 @@ fn inbound_chains(host: &HostTable) -> String {
             [reply.clone()],
         ),
         base_chain(
-            "answers",
+            "after_dnat",
             "filter hook prerouting priority dstnat + 10",
             rejects.into_iter().chain([reply]),
         ),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{Assignments, TaskState, TaskStatus};
 
-use crate::core::tables::task_hash;
+use crate::core::datapath_tables::task_hash;
 
 /// Returns the hashes of the tasks that other nodes must stop using. The managers remove a task from the
 /// assignments once they know that it has ended. Tasks that are being stopped count too, because they keep

@@ -40,7 +40,7 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
             bound_load_balancers: service.bound_load_balancers.clone(),
             tasks: if error.is_empty() { tasks } else { Vec::new() },
             vip: reach.vip(id, network),
-            obstacle: error,
+            error,
         }
     });
     Some(Feed {
@@ -126,9 +126,9 @@ impl Reachability<'_> {
             error = format!("no task of {} runs", host.display_names);
         }
         Host {
-            meant: host.display_names.clone(),
+            display_names: host.display_names.clone(),
             addresses,
-            obstacle: error,
+            error,
         }
     }
 }
@@ -262,10 +262,7 @@ mod tests {
     fn draining_tasks_get_no_new_requests() {
         let feed = build_config(&items(), &connected_endpoints()).unwrap();
         let service = &feed.services[0];
-        assert_eq!(
-            (service.name.as_str(), service.obstacle.as_str()),
-            ("shop_web", "")
-        );
+        assert_eq!((service.name.as_str(), service.error.as_str()), ("shop_web", ""));
         let tasks: Vec<&str> = service.tasks.iter().map(|task| task.task_id.as_str()).collect();
         assert_eq!(tasks, ["web.1"]);
         assert_eq!(feed.settings["skep.gateway.email"], "ops@example.com");
@@ -276,8 +273,8 @@ mod tests {
     fn config_has_no_tasks_until_gateway_joins_network() {
         let feed = build_config(&items(), &BTreeMap::new()).unwrap();
         assert!(feed.services[0].tasks.is_empty());
-        assert!(!feed.services[0].obstacle.is_empty());
-        assert!(!feed.hosts["auth"].obstacle.is_empty());
+        assert!(!feed.services[0].error.is_empty());
+        assert!(!feed.hosts["auth"].error.is_empty());
     }
 
     #[test]

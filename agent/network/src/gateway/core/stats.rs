@@ -100,13 +100,13 @@ impl GatewayStats {
 }
 
 fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> Row {
-    let requests = sum(&minute.answers) as f64;
+    let requests = sum(&minute.responses) as f64;
     Row {
         router: router.name.clone(),
         service: router.service.clone(),
-        requests: sum(&all.answers),
+        requests: sum(&all.responses),
         requests_per_second: requests / WINDOW.as_secs_f64(),
-        errors: minute.answers[4] as f64 / requests.max(1.0),
+        errors: minute.responses[4] as f64 / requests.max(1.0),
         p50: quantile(minute, 0.5),
         p99: quantile(minute, 0.99),
         received_bytes: minute.received,

@@ -1,4 +1,4 @@
-//! Tests how `local/store.rs` installs copies and retains data, with real directories. Each step is
+//! Tests how `local/data_dirs.rs` installs copies and retains data, with real directories. Each step is
 //! interrupted at every Docker request, and is then repeated or undone.
 
 use std::collections::BTreeMap;
@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
+use crate::local::data_dirs::Store;
 use crate::local::paths::VolumePaths;
-use crate::local::store::Store;
 
 const NO_CONTAINERS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n[]";
 

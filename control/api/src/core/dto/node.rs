@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_model::{NodeSpec, Platform, Resources, StringEnum};
 use skep_orchestrator::network::connectivity;
-use skep_orchestrator::{awaited_nodes, clock_skew, root_ca};
+use skep_orchestrator::{clock_skew, root_ca, unmigrated_nodes};
 
 use super::cluster::tls_info;
 use super::{Labels, MetaDto, is_empty};
@@ -147,7 +147,7 @@ pub fn node_dto<'a>(
         id: node.id.clone(),
         meta: MetaDto::from(&node.meta),
         spec: node.spec.clone(),
-        awaited_as: awaited_nodes::claimable_role(node).map(StringEnum::as_str),
+        awaited_as: unmigrated_nodes::claimable_role(node).map(StringEnum::as_str),
         description: Description {
             hostname: description.hostname,
             platform: description.platform.unwrap_or_default(),

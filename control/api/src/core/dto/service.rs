@@ -1,13 +1,13 @@
 //! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and
-//! update status. `control/orchestrator/src/overview.rs` counts the tasks for the REPLICAS column.
+//! update status. `control/orchestrator/src/swarm_summary.rs` counts the tasks for the REPLICAS column.
 
 use std::borrow::Cow;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_model::{CronStatus, PortConfig, ServiceSpec};
-use skep_orchestrator::overview::ServiceStatus;
 use skep_orchestrator::state::{is_job, is_vip_mode, networks_of};
+use skep_orchestrator::swarm_summary::ServiceStatus;
 
 use super::{MetaDto, VersionDto, format_time, is_empty};
 

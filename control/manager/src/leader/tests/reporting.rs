@@ -1,13 +1,13 @@
 //! Tests how the nodes' reports are gathered into proposals, and what a failed proposal does to a session.
 
 use super::*;
-use crate::leader::reports;
+use crate::leader::node_reports;
 use crate::rpc::wire::Report;
 
 /// Opens two sessions. Their first node statuses are already recorded, and do not count as proposals.
 async fn reporting() -> (Leader, Session, Session) {
     let leader = Leader::with_nodes(&["a", "b"]);
-    tokio::spawn(reports::propose(
+    tokio::spawn(node_reports::propose(
         leader.log.clone(),
         leader.dispatcher.clone(),
         leader.events.clone(),

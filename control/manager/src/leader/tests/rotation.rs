@@ -4,7 +4,7 @@
 use skep_orchestrator::root_ca;
 
 use super::*;
-use crate::leader::{old_contents, probe_key, root_rotation, upgrade};
+use crate::leader::{probe_key, root_rotation, secret_revision_gc, upgrade};
 
 fn with_an_exposed_key(node_ids: &[&str]) -> Leader {
     let leader = Leader::with_nodes(node_ids);
@@ -124,7 +124,7 @@ async fn old_content_expires_after_30_days_despite_failed_proposal() {
         ..Payload::default()
     };
     log.edit(|state| drop(state.secrets.insert("key".into(), Arc::new(secret.clone()))));
-    tokio::spawn(old_contents::expire(log.clone()));
+    tokio::spawn(secret_revision_gc::expire(log.clone()));
     log.fail(1);
     advance_seconds(30 * 24 * 3600 - 60).await;
     assert_eq!(log.proposals(), 0);

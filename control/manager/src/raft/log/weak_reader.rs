@@ -1,6 +1,6 @@
-//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admission.rs`,
-//! `raft/rollback_detection.rs`). This reader does not keep the store open, so that a stopped manager can
-//! start again.
+//! Reads the Raft log while the manager runs, for checks that openraft does not make
+//! (`raft/request_validation.rs`, `raft/rollback_detection.rs`). This reader does not keep the store open, so
+//! that a stopped manager can start again.
 
 use std::ops::Bound;
 use std::sync::{Arc, Weak};

@@ -7,9 +7,9 @@ use tokio::sync::{Mutex, mpsc};
 use super::leader_loops::service_spec;
 use super::*;
 use crate::leader::dispatcher::{Dispatcher, NodeEvent, OpenedSession};
-use crate::leader::joins::JoinStatus;
-use crate::leader::members::MemberError;
-use crate::leader::reports;
+use crate::leader::member_removal::MemberError;
+use crate::leader::node_reports;
+use crate::leader::voter_promotion::JoinStatus;
 use crate::rpc::wire::{AgentMessage, ManagerMessage, NodeHeartbeat, Reachability, Report};
 
 /// A node's session with one manager.
@@ -244,7 +244,7 @@ async fn batched_hellos_are_recorded_in_order() {
     drop(sender);
     let proposer = one.running.proposer.clone();
     let dispatcher = one.running.leader_runner.dispatcher.clone();
-    reports::propose(proposer, dispatcher, Arc::new(Mutex::new(events))).await;
+    node_reports::propose(proposer, dispatcher, Arc::new(Mutex::new(events))).await;
     assert_eq!(one.message_of(&worker), "a");
     stop_all([one]).await;
 }
@@ -272,7 +272,7 @@ async fn failed_report_proposal_ends_its_session() {
         assert!(sender.try_send(tasks).is_ok());
     }
     drop(sender);
-    reports::propose(proposer, dispatcher.clone(), Arc::new(Mutex::new(events))).await;
+    node_reports::propose(proposer, dispatcher.clone(), Arc::new(Mutex::new(events))).await;
     assert!(lost.ended.is_cancelled());
     assert!(
         !newer.ended.is_cancelled(),

@@ -1,7 +1,7 @@
 //! Tests the syntax of rules, and the labels of isolated networks.
 
 use super::*;
-use crate::labels::rules::*;
+use crate::labels::policy_rules::*;
 
 #[test]
 fn rules_have_optional_ports() {

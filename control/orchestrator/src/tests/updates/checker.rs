@@ -7,9 +7,9 @@ use skep_model::*;
 
 use super::super::world::*;
 use super::scenario::DEADLINE;
-use crate::rollout;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
+use crate::update_settings;
 
 /// A slot number, or a node id for a global service.
 type OwnedSlot = (u64, String);
@@ -182,7 +182,7 @@ impl UpdateChecker {
             ["updating", "rollback_started"].contains(&status.state.as_str()),
             "{home:?} lost its task to an update that is {status:?}"
         );
-        let config = rollout::config(service);
+        let config = update_settings::config(service);
         assert!(
             config.order() == UpdateOrder::StopFirst,
             "{home:?} has nothing until its new task runs"
@@ -205,8 +205,8 @@ impl UpdateChecker {
 
     /// Whether more new tasks failed than the service allows.
     fn has_failed(&self, service: &Service, now: Timestamp) -> bool {
-        let config = rollout::config(service);
-        let monitor = rollout::monitor(&config);
+        let config = update_settings::config(service);
+        let monitor = update_settings::monitor(&config);
         let slots = service.update_progress.map_or(1, |p| p.slots.max(1));
         let fails = |home: &&OwnedSlot| {
             let tasks = self.new_tasks(home, monitor, now);
@@ -219,7 +219,7 @@ impl UpdateChecker {
 
     fn check_completed(&self, state: &ClusterState, now: Timestamp) {
         let service = service(state);
-        let monitor = rollout::monitor(&rollout::config(service));
+        let monitor = update_settings::monitor(&update_settings::config(service));
         assert!(!self.has_failed(service, now), "a failed update is complete");
         for home in &self.outdated {
             let tasks = self.new_tasks(home, monitor, now);
@@ -247,7 +247,7 @@ impl UpdateChecker {
             );
             return;
         }
-        let monitor = rollout::monitor(&rollout::config(service));
+        let monitor = update_settings::monitor(&update_settings::config(service));
         let tasks = self.new_tasks(&life.home, monitor, now);
         // A slot that was up to date when the update began can still lose its task and get a new one.
         // `outdated` omits such slots.

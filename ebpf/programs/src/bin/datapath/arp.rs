@@ -10,10 +10,10 @@ use skep_ebpf_programs::parse;
 use skep_ebpf_programs::response::arp_reply;
 
 use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_host_placeholder, resolver_be};
-use crate::routed::{arp_mac, arp_sender};
+use crate::router_containers::{arp_mac, arp_sender};
 use crate::scratch::Scratch;
-use crate::send::{endpoint_key, into_peer, out_of};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, into_peer, out_of};
 use crate::verdict::{Code, PASS, drop};
 
 /// Handles ARP from a container. `scratch.network` must be the interface's network. Probes (RFC 5227) and

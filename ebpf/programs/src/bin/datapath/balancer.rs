@@ -2,18 +2,18 @@
 
 use core::ops::ControlFlow::{Break, Continue};
 
-use skep_ebpf_common::ranking::Candidate;
+use skep_ebpf_common::rendezvous_hash::Candidate;
 use skep_ebpf_common::{RouteValue, Row, published};
 use skep_ebpf_programs::headers::TCP;
-use skep_ebpf_programs::mesh::search::{self, History};
+use skep_ebpf_programs::mesh::flow_search::{self, History};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
+use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global::global;
-use crate::loops::repeat;
 use crate::maps::{NODES, mark, node};
 use crate::scratch::{NO_PORT, Scratch};
-use crate::{flow_lookup, flow_routes, row};
+use crate::{backend_row, flow_lookup, flow_routes};
 
 /// The max number of steps that the search for a flow may take to find the next node to visit. Each version
 /// of the task list takes five steps. Versions that do not change the flow's row are skipped.
@@ -68,7 +68,7 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn task(&self, index: u32) -> Option<Candidate> {
-        row::task(self, index).map(Candidate::from)
+        backend_row::task(self, index).map(Candidate::from)
     }
 
     #[inline(always)]
@@ -124,7 +124,7 @@ impl<A: Family> History for Scratch<A> {
         if !self.budget.spend(self.published.records(), self.now_s) {
             return false;
         }
-        row::rank(self, version, u32::from(other));
+        backend_row::rank(self, version, u32::from(other));
         true
     }
 
@@ -135,7 +135,7 @@ impl<A: Family> History for Scratch<A> {
 
     #[inline(always)]
     fn last_eviction(&mut self, version: u32) -> u32 {
-        row::last_eviction(self, version)
+        backend_row::last_eviction(self, version)
     }
 }
 
@@ -158,7 +158,7 @@ global! {
 fn step_to_next_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
     let shared = &mut *scratch;
     repeat(MAX_STEPS, move |_| {
-        search::step(shared);
+        flow_search::step(shared);
         if shared.mesh.action == Action::Miss {
             Continue(())
         } else {

@@ -18,10 +18,10 @@ use crate::maps::{
     data_port_be, probe_port_be, resolver_be,
 };
 use crate::scratch::{RETURN_PEER, Scratch};
-use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::{arp, flows, gwbridge, mesh, policy, routed, send, vip};
+use crate::{arp, flows, gwbridge, mesh, policy, router_containers, transmit, vip};
 
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
@@ -36,7 +36,9 @@ pub fn run<A: Family>(
     match admit(skb, scratch) {
         UNDECIDED => {}
         NEIGHBOUR => return handle_neighbour(skb, scratch),
-        FOREIGN_SOURCE if A::KEY_BIT == 0 => return routed::from_container(skb, scratch, FOREIGN_SOURCE),
+        FOREIGN_SOURCE if A::KEY_BIT == 0 => {
+            return router_containers::from_container(skb, scratch, FOREIGN_SOURCE);
+        }
         code => return code,
     }
     if !flows::fragment_ports(scratch) {
@@ -196,8 +198,8 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if inside && destination_be != scratch.gateway_be {
         return to_neighbour(skb, scratch);
     }
-    if A::KEY_BIT == 0 && routed::has_next_hop(skb) {
-        let code = routed::from_container(skb, scratch, UNDECIDED);
+    if A::KEY_BIT == 0 && router_containers::has_next_hop(skb) {
+        let code = router_containers::from_container(skb, scratch, UNDECIDED);
         if code != UNDECIDED {
             return code;
         }
@@ -210,7 +212,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     }
     // Refuse packets that the host would route to another local container. Isolation must not depend on the
     // firewall, which anybody may flush.
-    let ifindex = send::route(skb, scratch.headers.source_be, destination_be);
+    let ifindex = transmit::route(skb, scratch.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
     }

@@ -17,8 +17,8 @@ use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::family::Family;
 use crate::maps::{BULK, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni, mesh_vni_forwarded};
-use crate::send::out_by_tunnel;
 use crate::skb::Skb;
+use crate::transmit::out_by_tunnel;
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 #[map]

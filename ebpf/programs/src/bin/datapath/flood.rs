@@ -7,7 +7,7 @@ use skep_ebpf_common::{Address, SENDER_BUCKETS, SYN_BUCKETS};
 use skep_ebpf_programs::flood::VerifiedClient;
 
 use crate::family::Family;
-use crate::maps::{HANDSHAKES, HEARD, KNOWN, OPENED, half_open_flows};
+use crate::maps::{HANDSHAKES, KNOWN, OPENED, RECENT_SYNS, half_open_flows};
 use crate::scratch::Scratch;
 
 /// Counts a SYN from outside. Returns 1 if it must be dropped because of a flood. A flood begins when there
@@ -28,7 +28,7 @@ pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
     {
         return 0;
     }
-    let Some(recent) = HEARD.get_ptr_mut(scratch.hash % SYN_BUCKETS) else {
+    let Some(recent) = RECENT_SYNS.get_ptr_mut(scratch.hash % SYN_BUCKETS) else {
         return 0;
     };
     u32::from(!unsafe { &mut *recent }.check_and_insert((scratch.hash >> 16) as u16))

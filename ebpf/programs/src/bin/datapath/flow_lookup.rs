@@ -3,16 +3,16 @@
 
 use core::ops::ControlFlow::{Break, Continue};
 
+use skep_ebpf_common::flow_state::{acknowledges_close, is_closed};
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
-use skep_ebpf_common::state::{acknowledges_close, is_closed};
 use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
 
+use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global::global;
-use crate::loops::repeat;
 use crate::maps::node;
 use crate::scratch::{NO_PORT, Scratch};
-use crate::{flows, row};
+use crate::{backend_row, flows};
 
 global! {
     /// Returns 1 if the local task with this index has the flow, and then selects that task. If no task is
@@ -23,7 +23,7 @@ global! {
 
 #[inline(always)]
 fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
-    let Some(task) = row::task(scratch, index) else {
+    let Some(task) = backend_row::task(scratch, index) else {
         return 0;
     };
     let is_found = find_flow(scratch, A::of(&task.address));
@@ -40,7 +40,7 @@ pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
     scratch.found = 0;
     let shared = &mut *scratch;
     repeat(shared.published.tasks, move |index| {
-        if row::task(shared, index).is_some_and(|task| task.node == node()) {
+        if backend_row::task(shared, index).is_some_and(|task| task.node == node()) {
             shared.found = at_task(shared, index);
         }
         if shared.found == 0 {

@@ -10,14 +10,14 @@ use skep_ebpf_common::{Announcement, DropReason, MAX_ANNOUNCEMENTS, MeshHeader, 
 use skep_ebpf_programs::packet::L3;
 use skep_ebpf_programs::parse::Ethernet;
 
+use crate::backend_row;
+use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global::global;
-use crate::loops::repeat;
 use crate::maps::{PUBLISHED, ROUTES, mesh_vni, node};
-use crate::row;
 use crate::scratch::{Scratch, read_clock};
-use crate::send::to_mesh_node;
 use crate::skb::Skb;
+use crate::transmit::to_mesh_node;
 use crate::verdict::{Code, PASS, drop};
 
 /// The route of the packet's flow.
@@ -99,7 +99,9 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     scratch.published = *published;
     let hash = u64::from_be(scratch.route.task_hash_be);
     bisect(scratch, hash);
-    if !row::task(scratch, scratch.task).is_some_and(|task| task.task_hash == hash && task.node == sender) {
+    if !backend_row::task(scratch, scratch.task)
+        .is_some_and(|task| task.task_hash == hash && task.node == sender)
+    {
         return 0;
     }
     let route = RouteValue {
@@ -121,7 +123,7 @@ fn bisect<A: Family>(scratch: &mut Scratch<A>, hash: u64) {
     scratch.task = 0;
     repeat(u16::BITS, move |bit| {
         let index = scratch.task | 0x8000_u32.wrapping_shr(bit);
-        if row::task(scratch, index).is_some_and(|task| task.task_hash <= hash) {
+        if backend_row::task(scratch, index).is_some_and(|task| task.task_hash <= hash) {
             scratch.task = index;
         }
         Continue(())

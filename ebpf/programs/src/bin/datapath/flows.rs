@@ -1,10 +1,12 @@
 //! Tracks connections (flows) in the flow tables, and chooses the table for each flow. Also looks up the
-//! ports of IP fragments. `ebpf/common/src/state.rs` defines the state changes.
+//! ports of IP fragments. `ebpf/common/src/flow_state.rs` defines the state changes.
 //! `ebpf/loader/src/core/flow_eviction.rs` chooses the flows to evict from a full table.
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;
-use skep_ebpf_common::state::{HalfOpen, TCP, from_client, from_task, is_control, is_open, needs_update};
+use skep_ebpf_common::flow_state::{
+    HalfOpen, TCP, from_client, from_task, is_control, is_open, needs_update,
+};
 use skep_ebpf_common::{
     FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, SEEN, SUSTAINED,
 };

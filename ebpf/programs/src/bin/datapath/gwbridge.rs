@@ -15,8 +15,8 @@ use crate::headers::translate;
 use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be};
 use crate::policy;
 use crate::scratch::Scratch;
-use crate::send::{set_macs, to_local};
 use crate::skb::Skb;
+use crate::transmit::{set_macs, to_local};
 use crate::verdict::{Code, PASS, REDIRECTED, UNDECIDED, drop, refuse};
 
 /// The ports of probes, metrics, WireGuard, volume transfers and volume leases.
@@ -80,7 +80,7 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
 #[inline(always)]
 fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
     let is_done = translate(skb, scratch) == 0;
-    // Clear the address, or `watch.rs` would report it as a task that a load balancer chose.
+    // Clear the address, or `flow_monitor.rs` would report it as a task that a load balancer chose.
     scratch.to.destination_be = A::default();
     is_done
 }

@@ -1,7 +1,7 @@
 //! Reads the headers of the current packet into its [`Scratch`], and rewrites the packet. The byte-level code
-//! is in `src/parse.rs` and `src/translate.rs`.
+//! is in `src/parse.rs` and `src/nat.rs`.
 
-use skep_ebpf_programs::{parse, translate};
+use skep_ebpf_programs::{nat, parse};
 
 use crate::family::Family;
 use crate::global::global;
@@ -23,5 +23,5 @@ global! {
 
 #[inline(always)]
 fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
-    u32::from(translate::translate(skb, &scratch.headers, &scratch.to).is_err())
+    u32::from(nat::translate(skb, &scratch.headers, &scratch.to).is_err())
 }

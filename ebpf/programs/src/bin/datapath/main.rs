@@ -5,16 +5,18 @@
 #![no_main]
 #![feature(asm_experimental_arch)]
 
-mod allowed;
+mod allow_list;
 mod arp;
+mod backend_row;
 mod balancer;
+mod bounded_loops;
 mod container;
-mod denied;
-mod echo;
+mod deny_list;
 mod family;
 mod fast_path;
 mod flood;
 mod flow_lookup;
+mod flow_monitor;
 mod flow_routes;
 mod flows;
 mod global;
@@ -22,28 +24,26 @@ mod gwbridge;
 mod headers;
 mod host;
 mod link_layer;
-mod loops;
+mod liveness_echo;
 mod maps;
 mod mesh;
+mod migration_passthrough;
 mod neighbour;
 mod overlay;
-mod passed;
 mod policy;
-mod reply;
-mod routed;
-mod row;
-mod rules;
+mod policy_rules;
+mod reject;
+mod router_containers;
 mod scratch;
-mod send;
 mod skb;
 mod sockets;
 #[cfg(feature = "trace")]
 mod trace;
+mod transmit;
 mod tunnel;
 mod uplink;
 mod verdict;
 mod vip;
-mod watch;
 
 use aya_ebpf::bindings::TC_ACT_UNSPEC;
 use aya_ebpf::macros::classifier;
@@ -61,13 +61,13 @@ fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A
     let code = match A::scratch() {
         Some(scratch) => {
             let code = program(&mut skb, scratch);
-            let code = reply::complete(&mut skb, scratch, code);
+            let code = reject::complete(&mut skb, scratch, code);
             tunnel::complete(&mut skb, code)
         }
         None => verdict::drop(DropReason::MissingConfig),
     };
     let action = finish(&mut skb, code);
-    watch::report::<A>(context);
+    flow_monitor::report::<A>(context);
     action
 }
 
@@ -88,7 +88,7 @@ fn enter(
         // SAFETY: the tail call skips no destructors.
         unsafe { maps::PROGRAMS.tail_call(context, v6) };
         let action = finish(&mut skb, otherwise);
-        watch::report::<u32>(context);
+        flow_monitor::report::<u32>(context);
         return action;
     }
     run(context, program)

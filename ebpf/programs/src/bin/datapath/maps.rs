@@ -62,7 +62,8 @@ pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 /// The banned client networks. The capacity is over twice the managers' limit
-/// (`control/orchestrator/src/network/deny_list.rs`), because new bans are written before old ones are removed.
+/// (`control/orchestrator/src/network/deny_list.rs`), because new bans are written before old ones are
+/// removed.
 #[map]
 pub static DENIED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(524_288, 0);
 /// The clients that `DENIED` does not apply to: nodes and trusted proxies.
@@ -70,8 +71,8 @@ pub static DENIED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(524_288, 0);
 pub static DENY_EXEMPT: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
 pub static WORKLOADS: HashMap<EndpointKey, Workload> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
-/// The capacity is four times the managers' limit (`control/orchestrator/src/network/policy.rs`). A rule has up
-/// to two entries, and new entries are written before the old ones are removed.
+/// The capacity is four times the managers' limit (`control/orchestrator/src/network/policy.rs`). A rule has
+/// up to two entries, and new entries are written before the old ones are removed.
 #[map]
 pub static RULES: HashMap<RuleKey, Ports> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
 #[map]
@@ -98,7 +99,7 @@ pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_N
 /// Routes to flows that are not on the node that their hash selects. User space removes expired routes.
 #[map]
 pub static ROUTES: HashMap<RouteKey, RouteValue> = HashMap::pinned(262_144, BPF_F_NO_PREALLOC);
-/// Flows that are not established. See [`state::HalfOpen`].
+/// Flows that are not established. See [`flow_state::HalfOpen`].
 #[map]
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
@@ -110,7 +111,7 @@ pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8
 pub static HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinned(8_192, 0);
-/// The hashes of TCP connections that the firewall forwards to other hosts. See `passed.rs`.
+/// The hashes of TCP connections that the firewall forwards to other hosts. See `migration_passthrough.rs`.
 #[map]
 pub static PASSED_FLOWS: LruHashMap<u32, u32> = LruHashMap::with_max_entries(8_192, 0);
 /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these maps are empty
@@ -147,7 +148,7 @@ pub static OWN_PORTS: Array<u32> = Array::pinned(1, 0);
 pub static HANDSHAKES: Array<Handshakes> = Array::with_max_entries(1, 0);
 /// The recent SYNs during a flood.
 #[map]
-pub static HEARD: Array<RecentSyns> = Array::with_max_entries(SYN_BUCKETS, 0);
+pub static RECENT_SYNS: Array<RecentSyns> = Array::with_max_entries(SYN_BUCKETS, 0);
 /// Outside clients that recently completed a handshake.
 #[map]
 pub static KNOWN: Array<VerifiedClient> = Array::with_max_entries(SYN_BUCKETS, 0);
@@ -170,12 +171,12 @@ pub static WORK_V6: PerCpuArray<Scratch<Address>> = PerCpuArray::with_max_entrie
 #[map]
 pub static PROGRAMS: ProgramArray = ProgramArray::pinned(4, 0);
 
-/// The sampling programs of `watch.rs`. The kernel clears this map when the agent exits.
+/// The sampling programs of `flow_monitor.rs`. The kernel clears this map when the agent exits.
 #[map]
 pub static WATCH: ProgramArray = ProgramArray::with_max_entries(2, 0);
 /// The number of the current sampling window. See `src/sampler.rs`.
 #[map]
-pub static PIECE: Array<u32> = Array::with_max_entries(1, 0);
+pub static SAMPLE_WINDOW: Array<u32> = Array::with_max_entries(1, 0);
 /// The packet samples for `skep flows`. The loader sets the size.
 #[map]
 pub static SAMPLES: RingBuf = RingBuf::with_byte_size(1 << 16, 0);

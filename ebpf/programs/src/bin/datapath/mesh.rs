@@ -19,12 +19,12 @@ use crate::maps::{
     mesh_vni_forwarded, node,
 };
 use crate::scratch::{RETURN_MESH, Scratch, read_clock};
-use crate::send::{
+use crate::skb::Skb;
+use crate::transmit::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
-use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::{flood, flows, link_layer, row};
+use crate::{backend_row, flood, flows, link_layer};
 
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
@@ -85,7 +85,7 @@ global! {
 #[inline(always)]
 fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     read_clock(scratch);
-    row::choose(scratch);
+    backend_row::choose(scratch);
     if scratch.return_path != RETURN_MESH {
         enter(scratch);
     }
@@ -158,7 +158,7 @@ fn send_on<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 
 #[inline(always)]
 fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
-    let Some(task) = row::task(scratch, scratch.task) else {
+    let Some(task) = backend_row::task(scratch, scratch.task) else {
         return refuse(DropReason::NoBackend);
     };
     let address = task.address;

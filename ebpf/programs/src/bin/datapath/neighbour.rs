@@ -13,8 +13,8 @@ use skep_ebpf_programs::packet::{L3, Packet};
 use crate::arp::{now_ns, until_ns};
 use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
 use crate::scratch::Scratch;
-use crate::send::{endpoint_key, into_peer, set_macs};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, into_peer, set_macs};
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 /// First 16 bits of link-local addresses that containers give themselves.

@@ -19,10 +19,10 @@ use crate::family::Family;
 use crate::headers::{read_headers, translate};
 use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
 use crate::scratch::{RETURN_MESH, Scratch};
-use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
-use crate::{fast_path, flow_routes, flows, mesh, policy, routed, vip};
+use crate::{fast_path, flow_routes, flows, mesh, policy, router_containers, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
@@ -60,7 +60,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let code = from_network(skb, scratch, peer);
     if A::KEY_BIT == 0 && (code == drop(DropReason::NoSuchEndpoint) || code == drop(DropReason::PeerSpoofed))
     {
-        return routed::from_peer(skb, scratch, peer, code);
+        return router_containers::from_peer(skb, scratch, peer, code);
     }
     code
 }

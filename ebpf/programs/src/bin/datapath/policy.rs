@@ -1,11 +1,11 @@
-//! Enforces network policy on each packet. `rules.rs` decides whether a connection is allowed. This file
-//! stores the decision in a flow, so that replies pass and later packets need one look-up.
+//! Enforces network policy on each packet. `policy_rules.rs` decides whether a connection is allowed. This
+//! file stores the decision in a flow, so that replies pass and later packets need one look-up.
 //!
 //! The nodes at both ends check a packet. The sender's node refuses it, so that the client fails at once. The
 //! receiver's node drops it silently, in case the sender's node has older rules.
 
 use aya_ebpf::bindings::BPF_NOEXIST;
-use skep_ebpf_common::state::is_closed;
+use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowValue, HostAliasValue, OWN_DEDICATED,
     POLICY_CONFINED, POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN,
@@ -19,7 +19,7 @@ use crate::family::Family;
 use crate::flows;
 use crate::global::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
-use crate::rules::{self, ALLOW, AUDITED, Decision, is_enforced};
+use crate::policy_rules::{self, ALLOW, AUDITED, Decision, is_enforced};
 use crate::scratch::{Path, Scratch, read_clock};
 use crate::skb::Skb;
 use crate::verdict::{Code, UNDECIDED, drop, drop_or_refuse};
@@ -87,11 +87,11 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         receiver_be: A::default(),
     };
     if is_restricted_port(scratch) {
-        rules::load_workloads(scratch, 0);
+        policy_rules::load_workloads(scratch, 0);
         return reject(scratch, DropReason::RestrictedPort as u32, SENDER);
     }
     if scratch.policy.flags & POLICY_CONFINED != 0
-        && rules::is_swarm_address(scratch, &destination_be.address())
+        && policy_rules::is_swarm_address(scratch, &destination_be.address())
     {
         // Every packet needs the mark, because conntrack also starts a connection from a forged ACK.
         skb.set_mark(CONFINED_MARK);
@@ -129,7 +129,7 @@ fn is_restricted_port<A: Family>(scratch: &Scratch<A>) -> bool {
         key.address = Default::default();
     }
     unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|closed_to| closed_to & scope != 0)
-        && rules::is_swarm_address(scratch, &destination_be.address())
+        && policy_rules::is_swarm_address(scratch, &destination_be.address())
 }
 
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
@@ -171,7 +171,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     }
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
-        let decision = rules::evaluate(scratch, u32::from(is_reply));
+        let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
         if is_enforced(decision) {
             // The flow stays until it expires, so that packets in both directions are refused.
             return reject(scratch, decision, local);
@@ -252,7 +252,7 @@ global! {
 #[inline(always)]
 fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     scratch.policy.pattern = 0;
-    let decision = rules::evaluate(scratch, 0);
+    let decision = policy_rules::evaluate(scratch, 0);
     if decision != ALLOW {
         if is_untracked_reply(scratch, decision, local) {
             return UNDECIDED;
@@ -324,7 +324,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
             subject: scratch.policy.client.service,
             peer: RuleKey::HOST_PORTS,
         };
-        let is_reply = can_reply && rules::has_port(scratch, port) != 0;
+        let is_reply = can_reply && policy_rules::has_port(scratch, port) != 0;
         scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
         return is_reply;
     }
@@ -342,11 +342,11 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     {
         return false;
     }
-    if !is_enforced(rules::evaluate(scratch, 1)) {
+    if !is_enforced(policy_rules::evaluate(scratch, 1)) {
         return true;
     }
     // The caller reports the packet's own direction.
-    rules::load_workloads(scratch, 0);
+    policy_rules::load_workloads(scratch, 0);
     false
 }
 

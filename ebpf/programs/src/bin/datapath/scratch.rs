@@ -3,13 +3,13 @@
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
-use skep_ebpf_common::ranking::Ranking;
+use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
     Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, Row, RuleKey, Workload,
 };
 use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
-use skep_ebpf_programs::mesh::search::Budget;
+use skep_ebpf_programs::mesh::flow_search::Budget;
 use skep_ebpf_programs::sampler::Sampler;
 
 /// The values of `Scratch::return_path`, which says how a response gets back to the packet's sender.
@@ -34,7 +34,7 @@ pub struct Scratch<A> {
     pub fragment: FragmentKey,
     pub published: PublishedValue,
     pub row: Row,
-    /// Results of the loops in `row.rs` and `flow_lookup.rs`.
+    /// Results of the loops in `backend_row.rs` and `flow_lookup.rs`.
     pub ranking: Ranking,
     pub eviction: u32,
     pub found: u32,
@@ -83,8 +83,8 @@ pub struct Scratch<A> {
     pub task_port: u32,
     /// The part of a refused packet that the ICMP error quotes.
     pub quoted: [u8; QUOTED_FRAGMENT],
-    /// The packet sampler's state (`watch.rs`). It is kept here because a separate map would cost a helper
-    /// call on older kernels.
+    /// The packet sampler's state (`flow_monitor.rs`). It is kept here because a separate map would cost a
+    /// helper call on older kernels.
     pub sampler: Sampler,
     pub policy: PolicyScratch<A>,
 }
@@ -100,7 +100,7 @@ pub struct Path<A> {
     pub receiver_be: A,
 }
 
-/// The scratch data of `policy.rs` and `rules.rs`.
+/// The scratch data of `policy.rs` and `policy_rules.rs`.
 #[repr(C)]
 pub struct PolicyScratch<A> {
     pub client: Workload,
@@ -120,7 +120,7 @@ pub struct PolicyScratch<A> {
     pub direction: u32,
     /// 1 if the packet must get `REPLY_ONLY_MARK`.
     pub is_reply_only: u32,
-    /// The drop reason that a rule in audit mode would have caused, or 0. `watch.rs` reports it.
+    /// The drop reason that a rule in audit mode would have caused, or 0. `flow_monitor.rs` reports it.
     pub audited: u32,
 }
 

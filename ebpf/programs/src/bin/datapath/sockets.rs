@@ -17,7 +17,7 @@ use aya_ebpf::helpers::{
 };
 use aya_ebpf::macros::{btf_map, cgroup_sock_addr};
 use aya_ebpf::programs::SockAddrContext;
-use skep_ebpf_common::state::TCP;
+use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::{Address, DialedValue, GUARD_MARK, LocalAddressValue, PublishedKey, published};
 use skep_ebpf_programs::sockets::{self, Node};
 

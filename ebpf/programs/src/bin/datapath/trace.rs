@@ -8,9 +8,9 @@ use aya_log_ebpf::info;
 use skep_ebpf_common::{Address, VERDICT_DROP, VERDICT_REDIRECT};
 
 use crate::family::Family;
+use crate::flow_monitor::{action, forget};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
-use crate::watch::{action, forget};
 
 #[classifier]
 pub fn trace(context: TcContext) -> i32 {

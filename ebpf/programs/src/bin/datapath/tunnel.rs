@@ -7,8 +7,8 @@ use skep_ebpf_common::{DropReason, is_tunnel_address};
 
 use crate::fast_path;
 use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
-use crate::send::{IPV6_NODE, out_by_tunnel};
 use crate::skb::Skb;
+use crate::transmit::{IPV6_NODE, out_by_tunnel};
 use crate::verdict::{Code, TO_TUNNEL, UNDECIDED, drop};
 
 /// The size that `bpf_tunnel_key` had before Linux added the local address field. Every kernel accepts this

@@ -7,7 +7,7 @@ use skep_ebpf_common::{
     ADDRESS_LIFETIME_NS, DropReason, FLOW_INGRESS, FOREIGN_LENGTH, FOREIGN_MAGIC, ORIGIN_UPLINK,
     OWN_DEDICATED, OWN_INGRESS, published,
 };
-use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_WHOLE, UDP};
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::validate::invalid_reason;
@@ -16,10 +16,12 @@ use crate::family::Family;
 use crate::headers::read_headers;
 use crate::maps::{FOREIGN, OWN_ADDRESSES, node, probe_port_be};
 use crate::scratch::{RETURN_PLAIN, Scratch};
-use crate::send::leads_to_container;
 use crate::skb::Skb;
+use crate::transmit::leads_to_container;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
-use crate::{allowed, arp, denied, echo, flows, mesh, neighbour, passed, reply};
+use crate::{
+    allow_list, arp, deny_list, flows, liveness_echo, mesh, migration_passthrough, neighbour, reject,
+};
 
 /// The offset of the UDP payload in an IP packet without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
@@ -64,8 +66,8 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
-    if ingress == 0 && echo::is_likely(scratch) {
-        return echo::reflect(skb, scratch);
+    if ingress == 0 && liveness_echo::is_likely(scratch) {
+        return liveness_echo::reflect(skb, scratch);
     }
     scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
     scratch.dedicated = own.flags & OWN_DEDICATED;
@@ -76,20 +78,20 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::look_up(scratch);
     if is_published && scratch.published.flags & published::DENY_LIST != 0 {
-        let code = denied::check(scratch);
+        let code = deny_list::check(scratch);
         if code != UNDECIDED {
             return code;
         }
     }
     if is_published && scratch.published.allowed != 0 {
-        let code = allowed::check(scratch, skb.ifindex());
+        let code = allow_list::check(scratch, skb.ifindex());
         if code != UNDECIDED {
             return code;
         }
     }
     if !is_published
         || scratch.published.flags & published::HOST != 0
-        || (ingress == 0 && passed::is_passed(scratch))
+        || (ingress == 0 && migration_passthrough::is_passed(scratch))
     {
         if form == FORM_FIRST_FRAGMENT {
             flows::forget_fragments(scratch);
@@ -124,7 +126,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;
     headers.protocol == UDP
-        && headers.form == FORM_WHOLE
+        && headers.form == FORM_UNFRAGMENTED
         && headers.tuple.destination_port_be == probe_port_be()
         && usize::from(headers.length) == FOREIGN_LENGTH
 }
@@ -157,8 +159,11 @@ fn is_own<A: Family>(address_be: A) -> bool {
 #[inline(never)]
 fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;
-    if headers.protocol == A::ICMP && headers.form == FORM_WHOLE && headers.icmp_type == A::ECHO_REQUEST {
-        return reply::echo(skb, scratch);
+    if headers.protocol == A::ICMP
+        && headers.form == FORM_UNFRAGMENTED
+        && headers.icmp_type == A::ECHO_REQUEST
+    {
+        return reject::echo(skb, scratch);
     }
     let until_ns = arp::until_ns(headers.destination_be);
     if until_ns != 0 && until_ns + ADDRESS_LIFETIME_NS > arp::now_ns() {

@@ -2,23 +2,23 @@
 //! task. If the service has no task, the client is refused. This file also translates the replies, and lets a
 //! task call its own service.
 
+use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::hash::{flow_hash, scale};
-use skep_ebpf_common::state::is_closed;
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE,
     MARK_SILENT, POLICY_OVERLAY, RST,
 };
-use skep_ebpf_programs::headers::{FORM_WHOLE, TCP, Tuple, UDP};
+use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, TCP, Tuple, UDP};
 
 use crate::family::Family;
 use crate::global::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
 use crate::scratch::{Scratch, read_clock};
-use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::{flows, policy, reply};
+use crate::{flows, policy, reject};
 
 /// How many backends are tried before the client is refused. Retries are needed only while a node or its
 /// agent is down.
@@ -42,8 +42,11 @@ global! {
 fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Code {
     read_clock(scratch);
     let headers = &scratch.headers;
-    if headers.protocol == A::ICMP && headers.form == FORM_WHOLE && headers.icmp_type == A::ECHO_REQUEST {
-        return reply::echo(skb, scratch);
+    if headers.protocol == A::ICMP
+        && headers.form == FORM_UNFRAGMENTED
+        && headers.icmp_type == A::ECHO_REQUEST
+    {
+        return reject::echo(skb, scratch);
     }
     if headers.protocol != TCP && headers.protocol != UDP {
         return drop(DropReason::UnsupportedProtocol);

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use super::group::LabelGroup;
+use super::load_balancers::TargetSpec;
 use super::names::lookup_key;
-use super::targets::TargetSpec;
 use super::value_parser::{self, Options};
 use crate::core::label_problem::{Problem, Severity};
 use crate::core::rule::{Rule, Syntax};

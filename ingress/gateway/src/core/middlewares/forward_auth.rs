@@ -131,12 +131,12 @@ impl Middleware for ForwardAuth {
     fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         let name = self.address.host()?.to_ascii_lowercase();
         let host = scope.hosts.get(&name);
-        if let Some(host) = host.filter(|host| !host.obstacle.is_empty()) {
-            return Some(Err(host.obstacle.clone()));
+        if let Some(host) = host.filter(|host| !host.error.is_empty()) {
+            return Some(Err(host.error.clone()));
         }
         let is_unknown_name = host.is_none() && !name.contains(['.', ':']);
         Some(Ok(BoundMiddleware {
-            resolved_to: host.map(|host| host.meant.clone()).unwrap_or_default(),
+            resolved_to: host.map(|host| host.display_names.clone()).unwrap_or_default(),
             warning: is_unknown_name.then(|| {
                 format!("no service has the name `{name}`, so the gateway resolves it outside of the swarm")
             }),

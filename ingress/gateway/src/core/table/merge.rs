@@ -192,7 +192,7 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
     let mut backends: Vec<Backend> = group.iter().flat_map(|(routed, _)| backends(*routed)).collect();
     let unreachable = group
         .iter()
-        .map(|(routed, _)| &routed.service.obstacle)
+        .map(|(routed, _)| &routed.service.error)
         .find(|error| !error.is_empty());
     let unreachable = unreachable.filter(|_| backends.is_empty()).cloned();
     let error = conflict.or_else(|| spec.port.clone().err()).or(unreachable);
@@ -216,7 +216,7 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
 
 fn backends(routed: RoutedService<'_>) -> Vec<Backend> {
     let service = routed.service;
-    if !service.obstacle.is_empty() {
+    if !service.error.is_empty() {
         return Vec::new();
     }
     match service

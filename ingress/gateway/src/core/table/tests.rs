@@ -160,7 +160,7 @@ fn service_without_port_is_closed_with_hint() {
 #[test]
 fn unreachable_service_is_reported() {
     let mut far = web("a", &["routers.a.rule=Host(`a.com`)"]);
-    far.obstacle = "it is on no network that the gateway can join".to_string();
+    far.error = "it is on no network that the gateway can join".to_string();
     assert_eq!(
         state(&table(&[], vec![far]), "a"),
         "closed: it is on no network that the gateway can join"

@@ -13,7 +13,7 @@ impl GatewayStats {
             "Requests by the class of their status.",
         );
         for (router, counts) in &self.totals {
-            for (class, count) in (1..).zip(counts.answers) {
+            for (class, count) in (1..).zip(counts.responses) {
                 let [name, service] = labels(router);
                 requests.add(&[name, service, ("code", &format!("{class}xx"))], count);
             }

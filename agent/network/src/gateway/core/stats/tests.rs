@@ -4,9 +4,9 @@ use skep_host::core::prometheus::TextEncoder;
 
 use super::*;
 
-fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> RouterCounts {
+fn counted(router: &str, responses: [u64; 5], durations: &[(usize, u64)]) -> RouterCounts {
     let mut counts = Counts {
-        answers,
+        responses,
         sent: 100,
         microseconds: 1500,
         ..Counts::default()

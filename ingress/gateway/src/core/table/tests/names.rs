@@ -20,7 +20,7 @@ fn stack_service(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> 
     service.stack = stack.to_string();
     service.tasks[0].task_id = service.name.clone();
     let host = Host {
-        meant: format!("{stack}_auth"),
+        display_names: format!("{stack}_auth"),
         ..Host::default()
     };
     service.hosts.insert("auth".to_string(), host);
@@ -38,7 +38,7 @@ fn router<'a>(table: &'a Table, url: &str) -> &'a Router {
 fn auth_service(table: &Table, url: &str) -> String {
     let router = router(table, url);
     match router.chain.start().next(&get(url).request(), uptime(0)) {
-        Step::Subrequest(question) => question.host.unwrap().meant.clone(),
+        Step::Subrequest(question) => question.host.unwrap().display_names.clone(),
         _ => router.closed.clone().unwrap(),
     }
 }
@@ -88,7 +88,7 @@ fn another_stack_does_not_replace_a_middleware_of_the_gateway() {
 fn host_name_is_resolved_and_error_closes_route() {
     let mut service = stack_service("a", "web", "auth", &[AUTH]);
     let first = table(&[], vec![service.clone()]);
-    service.hosts.get_mut("auth").unwrap().obstacle = "`auth` is ambiguous".to_string();
+    service.hosts.get_mut("auth").unwrap().error = "`auth` is ambiguous".to_string();
     let second = Table::new(&feed(&[], vec![service.clone()]), Some(&first));
     assert!(auth_service(&second, "http://web.a").ends_with("`auth` is ambiguous"));
     let third = Table::new(

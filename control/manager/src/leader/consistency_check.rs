@@ -1,5 +1,5 @@
 //! Compares the managers' states, which must be equal. A manager whose state differs from the majority's
-//! state loses its vote. `raft/audit.rs` hashes the states and stops such a manager.
+//! state loses its vote. `raft/state_hash.rs` hashes the states and stops such a manager.
 //!
 //! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers,
 //! the correct state is unknown.
@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skep_common::chain;
 
-use super::members::Members;
+use super::member_removal::Members;
 use crate::raft::propose::Proposer;
 use crate::rpc::wire::StateHash;
 

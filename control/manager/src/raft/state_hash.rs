@@ -1,6 +1,6 @@
-//! Hashes this manager's state when `state_machine.rs` says that a hash is due. `leader/audit.rs` compares
-//! the hashes. A manager stops if most other managers have a different state: "The state of this manager at
-//! entry ... differs from that of most managers".
+//! Hashes this manager's state when `state_machine.rs` says that a hash is due. `leader/consistency_check.rs`
+//! compares the hashes. A manager stops if most other managers have a different state: "The state of this
+//! manager at entry ... differs from that of most managers".
 
 use std::sync::Arc;
 use std::time::Duration;

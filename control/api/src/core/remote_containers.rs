@@ -132,10 +132,7 @@ pub fn is_node_request(method: &str, path: &[&str]) -> bool {
         (method, path),
         (
             "GET",
-            ["skep", "measure" | "flow"]
-                | ["skep", "dns", "answering"]
-                | ["skep", "inventory", _]
-                | ["volumes"]
+            ["skep", "measure" | "flow"] | ["skep", "dns", "status"] | ["skep", "inventory", _] | ["volumes"]
         ) | ("GET" | "DELETE", ["volumes", _])
             | ("PUT" | "POST", ["skep", "images", _])
     )

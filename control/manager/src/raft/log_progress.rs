@@ -1,6 +1,6 @@
 //! Records which log entries this manager has stored and applied. Also records what is known about the
-//! entries that it had earlier. `admission.rs`, `rollback_detection.rs` and `audit.rs` use this history to
-//! detect a disk that was rolled back.
+//! entries that it had earlier. `request_validation.rs`, `rollback_detection.rs` and `state_hash.rs` use this
+//! history to detect a disk that was rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 
 use super::high_water_mark::HighWaterMark;
-use super::lineage::Lineage;
 use super::log::WeakLogReader;
+use super::log_divergence::Lineage;
 use super::state_machine::StateMachine;
 use super::types::*;
 use crate::rpc::wire::StateHash;
@@ -22,7 +22,7 @@ pub struct History {
     pub lineage: watch::Receiver<Lineage>,
     pub log: WeakLogReader,
     pub hashes: Hashes,
-    /// Receives each state for which an audit hash is due (`audit.rs`).
+    /// Receives each state for which an audit hash is due (`state_hash.rs`).
     pub due: watch::Receiver<Arc<ClusterState>>,
     /// The last leader, identified by its vote, whose requests were checked against all entries committed
     /// here before it.
@@ -79,8 +79,8 @@ impl History {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether `admission.rs` has checked the requests of the leader with this vote against all entries
-    /// committed here before it.
+    /// Whether `request_validation.rs` has checked the requests of the leader with this vote against all
+    /// entries committed here before it.
     pub fn is_leader_checked(&self, vote: Vote) -> bool {
         *self.checked_vote.lock() == Some(vote)
     }

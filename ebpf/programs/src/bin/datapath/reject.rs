@@ -13,8 +13,8 @@ use crate::family::Family;
 use crate::global::global;
 use crate::maps::{mesh_vni, node};
 use crate::scratch::{QUOTED_FRAGMENT, RETURN_MESH, RETURN_PEER, Scratch};
-use crate::send::{into_peer, out_of, to_mesh_node};
 use crate::skb::Skb;
+use crate::transmit::{into_peer, out_of, to_mesh_node};
 use crate::verdict::{Code, REDIRECTED, TOO_BIG, drop, is_refusal, replied, unreplied};
 use crate::{mesh, tunnel};
 

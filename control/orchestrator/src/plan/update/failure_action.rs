@@ -5,7 +5,7 @@
 use skep_model::*;
 
 use crate::plan::round::Round;
-use crate::rollout;
+use crate::update_settings;
 
 fn set_status(round: &mut Round, service: &Service, status: UpdateStatus, step: SetUpdateStatus) {
     round.add_step(TaskAction::UpdateStatus(SetUpdateStatus {
@@ -61,7 +61,7 @@ pub fn complete(round: &mut Round, service: &Service) {
 /// Pauses the update or rolls it back if `failed` holds a task (see [`failed`]), or if a `waiting` task takes
 /// too long to start. Returns whether the update was stopped.
 pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
-    let action = rollout::config(service).failure_action();
+    let action = update_settings::config(service).failure_action();
     if action != FailureAction::Continue
         && let Some(task) = failed
     {
@@ -69,7 +69,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
         pause_or_roll_back(round, service, action, &cause);
         return true;
     }
-    let deadline = rollout::deadline(service);
+    let deadline = update_settings::deadline(service);
     for task in waiting {
         let until = task.meta.created_at.saturating_add(deadline);
         if until > round.now {
@@ -96,7 +96,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
 /// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is
 /// the number of tasks to replace.
 pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
-    let monitor = rollout::monitor(config);
+    let monitor = update_settings::monitor(config);
     let counts = |task: &&&Task| {
         let early = task.ran_at == 0 || task.failed_at.saturating_sub(task.ran_at) <= monitor;
         task.failed_at != 0 && early

@@ -12,7 +12,7 @@ use skep_ebpf_common::{Address, Sample, VERDICT_DROP, VERDICT_REDIRECT};
 use skep_ebpf_programs::headers::TCP;
 
 use crate::family::Family;
-use crate::maps::{PIECE, SAMPLES, WATCH};
+use crate::maps::{SAMPLE_WINDOW, SAMPLES, WATCH};
 use crate::scratch::{RETURN_PEER, Scratch};
 use crate::skb::Skb;
 use crate::verdict::REPLY_SENT;
@@ -89,7 +89,7 @@ fn opens_connection<A: Family>(scratch: &Scratch<A>) -> bool {
 /// The current sampling window. User space advances it.
 #[inline(always)]
 fn window() -> u32 {
-    PIECE.get(0).copied().unwrap_or(0)
+    SAMPLE_WINDOW.get(0).copied().unwrap_or(0)
 }
 
 #[inline(always)]

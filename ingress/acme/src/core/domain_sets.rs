@@ -79,8 +79,8 @@ pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<T
 
 fn hosts(resolutions: BTreeMap<String, HostResolution>) -> Hosts {
     let host = |resolution: HostResolution| Host {
-        meant: resolution.display_names,
-        obstacle: resolution.error,
+        display_names: resolution.display_names,
+        error: resolution.error,
         addresses: Vec::new(),
     };
     resolutions

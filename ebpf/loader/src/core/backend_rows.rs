@@ -1,12 +1,12 @@
 //! Builds the table of a published port. Each client is hashed to a row. The row ranks the tasks, and the
-//! client gets the best one. Also limits the rows and tasks per port. `ebpf/common/src/ranking.rs` computes
-//! one row, and `ebpf/programs/src/mesh.rs` uses the row.
+//! client gets the best one. Also limits the rows and tasks per port. `ebpf/common/src/rendezvous_hash.rs`
+//! computes one row, and `ebpf/programs/src/mesh.rs` uses the row.
 //!
 //! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed
 //! task changes only the rows that it was in.
 
-pub use skep_ebpf_common::ranking::Candidate;
-use skep_ebpf_common::ranking::Ranking;
+pub use skep_ebpf_common::rendezvous_hash::Candidate;
+use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{NO_TASK, Row};
 
 /// The version of the algorithm that ranks tasks. Any change to the algorithm needs a new number, because

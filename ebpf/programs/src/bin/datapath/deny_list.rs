@@ -1,10 +1,10 @@
 //! Keeps banned clients away from published ports (`skep ingress deny`). They are treated like the clients
-//! that an allow list excludes (`allowed.rs`).
+//! that an allow list excludes (`allow_list.rs`).
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};
 
-use crate::allowed::reject;
+use crate::allow_list::reject;
 use crate::family::Family;
 use crate::maps::{DENIED, DENY_EXEMPT};
 use crate::scratch::Scratch;

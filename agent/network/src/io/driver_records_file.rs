@@ -111,8 +111,8 @@ fn read(path: &Path) -> Option<DriverRecords> {
         },
         Content::Damaged(reason) => reason,
     };
-    let aside = checksummed_file::retain_damaged(path);
-    tracing::error!(path = %path.display(), reason, ?aside, "the network driver's records are damaged");
+    let retained = checksummed_file::retain_damaged(path);
+    tracing::error!(path = %path.display(), reason, ?retained, "the network driver's records are damaged");
     None
 }
 

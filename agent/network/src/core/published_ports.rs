@@ -1,6 +1,6 @@
 //! Finds the published ports that every node serves: TCP and UDP ports in ingress mode, unless tied to one
-//! floating IP. `tables.rs` picks the tasks that get connections. `io/port_guard.rs` finds ports that another
-//! process has bound.
+//! floating IP. `datapath_tables.rs` picks the tasks that get connections. `io/port_reservation.rs` finds
+//! ports that another process has bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

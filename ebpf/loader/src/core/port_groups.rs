@@ -9,9 +9,9 @@ use skep_ebpf_common::{
     Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedKey, TASK_DRAINING, TaskValue, published,
 };
 
+use crate::core::backend_rows::{self, Candidate};
 use crate::core::local_access::placeholders;
 use crate::core::map_contents::address;
-use crate::core::rows::{self, Candidate};
 use crate::tables::{PublishedEntry, Tables};
 
 /// Why a port could not be published as requested.
@@ -21,7 +21,7 @@ pub enum PublishError {
     Algorithm(u32),
     #[error("2^{0} rows are outside of 2^4 to 2^14")]
     Rows(u8),
-    #[error("a service can have {} tasks at most", rows::MAX_TASKS)]
+    #[error("a service can have {} tasks at most", backend_rows::MAX_TASKS)]
     TooManyTasks,
     #[error("the port table is full")]
     PortTableFull,
@@ -147,13 +147,13 @@ fn keyed_v4<'a>(
 }
 
 fn check(entry: &PublishedEntry) -> Result<(), PublishError> {
-    if entry.algorithm != rows::ALGORITHM {
+    if entry.algorithm != backend_rows::ALGORITHM {
         return Err(PublishError::Algorithm(entry.algorithm));
     }
-    if !rows::ROWS_LOG2.contains(&entry.rows_log2) {
+    if !backend_rows::ROWS_LOG2.contains(&entry.rows_log2) {
         return Err(PublishError::Rows(entry.rows_log2));
     }
-    if entry.tasks.len() > rows::MAX_TASKS {
+    if entry.tasks.len() > backend_rows::MAX_TASKS {
         return Err(PublishError::TooManyTasks);
     }
     Ok(())

@@ -15,8 +15,8 @@ use crate::family::Family;
 use crate::global::global;
 use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
 use crate::scratch::{Path, Scratch};
-use crate::send::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
 use crate::skb::Skb;
+use crate::transmit::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{flows, policy};
 

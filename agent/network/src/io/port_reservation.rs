@@ -17,7 +17,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use skep_ebpf_loader::{GUARD_MARK, Protocol};
 use socket2::{Domain, Socket, Type};
 
-use crate::core::ports::Port;
+use crate::core::published_ports::Port;
 
 const DNS_PORT: u16 = 53;
 

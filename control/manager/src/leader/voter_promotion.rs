@@ -16,7 +16,7 @@ use skep_common::chain;
 use skep_model::{Node, ReportNode, Role};
 use tokio::time::{Instant, timeout};
 
-use super::members::{MemberError, Members};
+use super::member_removal::{MemberError, Members};
 use crate::raft::catch_up::{bytes_to_copy, wait_caught_up};
 use crate::raft::group::Group;
 use crate::raft::heartbeat::Heartbeats;

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use skep_ebpf_common::flow_state::is_open;
 use skep_ebpf_common::hash::{client_hash, flow_hash};
-use skep_ebpf_common::state::is_open;
 use skep_ebpf_common::{
     Address, Announcement, FLOW_MESH, FlowKey, FlowValue, MARK_SILENT, PublishedValue, RouteKey, RouteValue,
     Row, SETTLE_TIME_S, SUSTAINED, TaskValue, published,
 };
 
-use crate::core::rows::{self, Candidate};
+use crate::core::backend_rows::{self, Candidate};
 
 /// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
 /// routes for as long as flow searches may still reach that node.
@@ -78,7 +78,7 @@ impl Service {
         };
         let number = row_number(port, &key);
         let row = self.rows.entry((port.seed, number));
-        let row = row.or_insert_with(|| rows::row(port.seed, number, &self.tasks));
+        let row = row.or_insert_with(|| backend_rows::row(port.seed, number, &self.tasks));
         let ranked = row
             .tasks
             .iter()

@@ -8,9 +8,9 @@ use core::ops::ControlFlow::Continue;
 use skep_ebpf_common::hash::client_hash;
 use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, Row, TaskValue, published};
 
+use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global::global;
-use crate::loops::repeat;
 use crate::maps::{ROWS, TASKS};
 use crate::scratch::Scratch;
 

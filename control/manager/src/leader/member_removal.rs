@@ -1,5 +1,5 @@
 //! Removes managers from the Raft group when they leave, are demoted or are removed. Refuses changes that
-//! would lose the quorum ("loss of quorum", "the last manager"). `joins.rs` adds managers.
+//! would lose the quorum ("loss of quorum", "the last manager"). `voter_promotion.rs` adds managers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use skep_ebpf_common::hash::mix;
 use skep_ebpf_common::{FLOW_VIP, MARK_GONE, RST, SEEN, TASK_DRAINING};
 use skep_ebpf_programs::mesh::Packet;
-use skep_ebpf_programs::mesh::search::Budget;
+use skep_ebpf_programs::mesh::flow_search::Budget;
 
 use super::model::{GROUPS, Swarm};
 use super::*;

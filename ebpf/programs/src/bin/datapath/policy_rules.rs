@@ -10,7 +10,7 @@ use crate::maps::{
     EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, WORKLOADS,
 };
 use crate::scratch::Scratch;
-use crate::send::endpoint_key;
+use crate::transmit::endpoint_key;
 
 /// [`ALLOW`], or the number of the [`DropReason`] that names the violated rule, possibly with [`AUDITED`].
 pub type Decision = u32;
@@ -73,7 +73,8 @@ fn copy_workload<A: Family>(network: u32, address_be: A, to: &mut Workload) -> b
 
 global! {
     /// Decides on the connection from the packet's sender to its receiver, or on the opposite connection if
-    /// `is_reply` is 1. `scratch.policy.pattern` is the DNS pattern that has allowed the connection so far, or
+    /// `is_reply` is 1. `scratch.policy.pattern` is the DNS pattern that has allowed the connection so far,
+    /// or
     /// 0. It is updated.
     pub fn evaluate(scratch, is_reply) = evaluate_connection
 }

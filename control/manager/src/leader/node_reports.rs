@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::dispatcher::{Dispatcher, NodeEvent};
 use super::log::Log;
-use super::throttle::{self, Throttle};
+use super::write_throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// The pending reports of one node. They are proposed in the order of these fields.
@@ -38,7 +38,7 @@ pub async fn propose(
             return;
         };
         add_to_batch(&mut batches, first);
-        let period = throttle::period(&log.state().borrow());
+        let period = write_throttle::period(&log.state().borrow());
         throttle.wait(period).await;
         while let Ok(next) = events.try_recv() {
             add_to_batch(&mut batches, next);

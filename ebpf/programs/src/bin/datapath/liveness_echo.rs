@@ -2,15 +2,15 @@
 //! its agent is down. `ingress/failover/src/io/echo.rs` sends the packets.
 
 use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
-use skep_ebpf_programs::headers::{FORM_WHOLE, UDP};
+use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::family::Family;
 use crate::maps::{PEERS, probe_port_be};
-use crate::reply::swap_macs;
+use crate::reject::swap_macs;
 use crate::scratch::Scratch;
-use crate::send::out_of;
 use crate::skb::Skb;
+use crate::transmit::out_of;
 use crate::verdict::{Code, PASS, drop};
 
 const UDP_HEADER: usize = 8;
@@ -21,7 +21,7 @@ const UDP_HEADER: usize = 8;
 pub fn is_likely<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;
     headers.protocol == UDP
-        && headers.form == FORM_WHOLE
+        && headers.form == FORM_UNFRAGMENTED
         && headers.tuple.destination_port_be == probe_port_be()
         && headers.tuple.source_port_be != probe_port_be()
         && usize::from(headers.length) == A::HEADER + UDP_HEADER + ECHO_PAYLOAD.len()

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_ebpf_common::ranking::Ranking;
+use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{MARK_GONE, RECOVERY_TIME_S, is_recent};
-use skep_ebpf_programs::mesh::search::{History, phase, step};
+use skep_ebpf_programs::mesh::flow_search::{History, phase, step};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
 use super::*;
@@ -159,7 +159,7 @@ impl Swarm {
             key,
             packet,
             state: State::default(),
-            row: rows::row(0, 0, &[]),
+            row: backend_rows::row(0, 0, &[]),
             ranking: Ranking::default(),
             selected: None,
         };
@@ -210,7 +210,7 @@ impl View<'_> {
         assert!(!self.swarm.is_gone(node), "a packet was sent to a dead node");
         self.node = node;
         let table = self.table();
-        self.row = rows::row(
+        self.row = backend_rows::row(
             table.port.seed,
             row_number(&table.port, &self.key),
             &table.candidates,

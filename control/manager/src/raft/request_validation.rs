@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::batch::unpack;
 use super::group::Group;
-use super::lineage::Lineage;
+use super::log_divergence::Lineage;
 use super::record::BodyLineage;
 use super::types::*;
 use crate::rpc::wire::AppendRequest;

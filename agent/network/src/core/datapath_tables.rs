@@ -26,7 +26,7 @@ use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::floating_ips::{self, Placements};
 use crate::core::hash::hash64;
 use crate::core::links::network_mtu;
-use crate::core::ports::{Port, protocol_of};
+use crate::core::published_ports::{Port, protocol_of};
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
 use crate::core::{allow_lists, deny_list, peer_addresses, policy, router_containers};
 

@@ -1,5 +1,5 @@
 //! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs
-//! differ. `admission.rs` reacts to such a difference.
+//! differ. `request_validation.rs` reacts to such a difference.
 //!
 //! A lineage keeps only the first entry of each leader. Managers with the same entries have the same lineage,
 //! so the first difference shows where a manager lost entries.

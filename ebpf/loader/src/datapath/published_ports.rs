@@ -1,7 +1,7 @@
 //! Writes published ports with their tasks and rows to the eBPF maps. Each new task list is written beside
 //! the old one, so that clients notice nothing. Reports each port that could not be written in the requested
-//! form. `core/rows.rs` decides which task a client gets, and `core/slot_allocator.rs` allocates the space in
-//! the arrays.
+//! form. `core/backend_rows.rs` decides which task a client gets, and `core/slot_allocator.rs` allocates the
+//! space in the arrays.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use skep_ebpf_common::{
 };
 
 use super::{Datapath, DatapathError};
-use crate::core::published::{Group, KeyedPort, PublishError, groups, keyed_ports};
+use crate::core::port_groups::{Group, KeyedPort, PublishError, groups, keyed_ports};
 use crate::core::slot_allocator::{Slot, SlotAllocator};
-use crate::core::{rows, task_history};
+use crate::core::{backend_rows, task_history};
 use crate::tables::{SyncReport, Tables};
 
 /// Where the eBPF arrays store the lookup table and the task list that a group of ports shares.
@@ -108,7 +108,7 @@ impl Datapath {
             None => NO_ROWS,
             Some(Slot::Existing(base)) => base,
             Some(Slot::New(base)) => {
-                let rows = rows::build(ranked.seed, ranked.rows_log2, &ranked.candidates);
+                let rows = backend_rows::build(ranked.seed, ranked.rows_log2, &ranked.candidates);
                 self.maps.write_rows(base, &rows)?;
                 base
             }
