@@ -608,14 +608,6 @@ impl TaskAssignment {
         self.networks.iter().any(|network| network.addresses.is_empty())
     }
 
-    /// Whether the task may change its own firewall and routes.
-    pub fn has_net_admin(&self) -> bool {
-        self.spec.container.capability_add.iter().any(|name| {
-            let name = name.to_ascii_uppercase();
-            ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
-        })
-    }
-
     /// Whether the task has name servers of its own, or networks whose names only Docker knows.
     pub fn needs_docker_resolver(&self) -> bool {
         let dns = self.spec.container.dns.as_ref();
@@ -625,7 +617,7 @@ impl TaskAssignment {
     /// Whether the task's DNS queries must leave through its own routes, because it may run a VPN. Egress
     /// rules take precedence, if the service had any when the task was created.
     pub fn routes_own_dns(&self) -> bool {
-        self.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
+        self.spec.container.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }
 
     pub fn network_ids(&self) -> BTreeSet<String> {

@@ -114,6 +114,14 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
+    /// Whether the container may change its own firewall and routes.
+    pub fn has_net_admin(&self) -> bool {
+        self.capability_add.iter().any(|name| {
+            let name = name.to_ascii_uppercase();
+            ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
+        })
+    }
+
     /// The name of the image in the Engine of a task's node.
     pub fn engine_image(&self) -> &str {
         self.local_image

@@ -16,14 +16,22 @@ use crate::{constraint, service_defaults};
 /// - other nodes that keep a copy of the same local image,
 /// - default values that are now explicit, because a client read the spec with defaults and sent it back.
 ///
-/// Replicas, service labels and similar settings are not compared.
+/// Replicas, service labels and similar settings are not compared, except in `same_dns_route`.
 pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     if task.spec_version == service.spec_version {
         return true;
     }
     endpoint_of(task.endpoint.as_ref()) == endpoint_of(service.spec.endpoint.as_ref())
         && same_networks(service, task)
+        && same_dns_route(service, task)
         && same_template(&service.spec.task, task, node)
+}
+
+/// Whether [`TaskAssignment::routes_own_dns`] is unchanged. Docker's resolver in a container is configured at
+/// creation, so an old task could leak DNS queries past new egress rules.
+fn same_dns_route(service: &Service, task: &Task) -> bool {
+    !task.spec.container.has_net_admin()
+        || task.service.labels.contains_key(EGRESS_LABEL) == service.spec.labels.contains_key(EGRESS_LABEL)
 }
 
 /// Returns the comparable parts of an endpoint spec. An absent spec gives the same result as an empty spec.
@@ -103,6 +111,31 @@ mod tests {
         };
         assert!(same_template(&spec("one", "n2"), &task, None));
         assert!(!same_template(&spec("two", "n1"), &task, None));
+    }
+
+    #[test]
+    fn first_egress_rule_replaces_only_tasks_with_net_admin() {
+        let is_kept = |capability: &str, before: Option<&str>| {
+            let mut service = Service {
+                spec_version: 2,
+                ..Service::default()
+            };
+            service.spec.task.container.capability_add.push(capability.into());
+            service
+                .spec
+                .labels
+                .extend(before.map(|rules| (EGRESS_LABEL.into(), rules.into())));
+            let mut task = Task {
+                spec: service.spec.task.clone().into(),
+                ..Task::default()
+            };
+            task.service.labels.clone_from(&service.spec.labels);
+            service.spec.labels.insert(EGRESS_LABEL.into(), "none".into());
+            is_up_to_date(&service, &task, None)
+        };
+        assert!(is_kept("CAP_CHOWN", None));
+        assert!(is_kept("CAP_NET_ADMIN", Some("internet")));
+        assert!(!is_kept("CAP_NET_ADMIN", None));
     }
 
     #[test]

@@ -712,7 +712,7 @@ fn uses_host_network(task: &TaskAssignment) -> bool {
 /// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to
 /// have its own firewall.
 fn can_skip_conntrack(task: &TaskAssignment) -> bool {
-    !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
+    !task.networks.is_empty() && !task.has_node_local_network() && !task.spec.container.has_net_admin()
 }
 
 fn rejected(err: String) -> Outcome {
