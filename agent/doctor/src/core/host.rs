@@ -315,6 +315,6 @@ mod tests {
         };
         assert!(check(&at(80)).is_empty());
         assert!(only(&at(82)).text.contains("expires in 8 days"));
-        assert!(only(&at(91)).text.contains("ended 24 h ago"));
+        assert!(only(&at(91)).text.contains("expired 24 h ago"));
     }
 }
