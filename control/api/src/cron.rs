@@ -64,17 +64,16 @@ fn service_json(state: &ClusterState, service: &Service, status: &CronStatus, no
 /// Builds the JSON of one run, with times in the schedule's time zone.
 fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
-        _ if at == 0 => None,
-        Some(settings) => Some(settings.schedule.format_time(at)),
-        None => Some(crate::core::dto::format_time(at)),
+        Some(settings) => settings.schedule.format_time(at),
+        None => crate::core::dto::format_time(at),
     };
     CronRun {
-        time: time(run.tick),
-        first: time(run.first_tick).filter(|_| run.first_tick != run.tick),
+        time: Some(time(run.tick)),
+        first: run.first_tick.filter(|first| *first != run.tick).map(time),
         by_hand: run.is_manual,
         state: run.state().as_str().to_string(),
-        started: time(run.started_at),
-        ended: time(run.ended_at),
+        started: run.started_at.map(time),
+        ended: run.ended_at.map(time),
         text: run.message.clone(),
     }
 }

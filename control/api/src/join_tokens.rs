@@ -29,11 +29,11 @@ fn parse_role(text: &str) -> Result<Role, ApiError> {
     }
 }
 
-/// The expiry time of a token created now, or 0 for never.
-fn expiry_time(expires: Option<&str>) -> Result<Timestamp, ApiError> {
-    let Some(text) = expires else { return Ok(0) };
+/// The expiry time of a token created now, or `None` for never.
+fn expiry_time(expires: Option<&str>) -> Result<Option<Timestamp>, ApiError> {
+    let Some(text) = expires else { return Ok(None) };
     match duration::parse(text) {
-        Some(time) if time > 0 => Ok(Clock::default().now().saturating_add(time)),
+        Some(time) if time > 0 => Ok(Some(Clock::default().now().saturating_add(time))),
         _ => Err(bad_request(format!(
             "invalid time {text}: expected a duration such as 90m or 24h"
         ))),
@@ -49,7 +49,7 @@ pub async fn list(api: &Api) -> ApiResult {
         role: token.role().as_str().to_string(),
         uses_left: token.uses_left,
         created_at: format_time(token.created_at),
-        expires_at: (token.expires_at != 0).then(|| format_time(token.expires_at)),
+        expires_at: token.expires_at.map(format_time),
     });
     ok(&rows.collect::<Vec<_>>())
 }

@@ -431,8 +431,8 @@ pub struct CreateTask {
     pub slot: u64,
     #[prost(enumeration = "TaskState", tag = "4")]
     pub desired_state: i32,
-    #[prost(int64, tag = "5")]
-    pub start_not_before: Timestamp,
+    #[prost(int64, optional, tag = "5")]
+    pub start_not_before: Option<Timestamp>,
     /// Whether an update created the task. The update monitors the task, and counts an early exit as a
     /// failure.
     #[prost(bool, tag = "6")]

@@ -34,18 +34,18 @@ pub struct Run {
     pub tick: Timestamp,
     /// If this entry is a series of scheduled times without a run, the first of these times. `tick` is the
     /// last.
-    #[prost(int64, tag = "2")]
-    pub first_tick: Timestamp,
+    #[prost(int64, optional, tag = "2")]
+    pub first_tick: Option<Timestamp>,
     #[prost(bool, tag = "3")]
     pub is_manual: bool,
     #[prost(enumeration = "RunState", tag = "4")]
     pub state: i32,
-    /// When the run started, or 0 if it never started.
-    #[prost(int64, tag = "5")]
-    pub started_at: Timestamp,
-    /// When the run ended, or 0 if it has not ended.
-    #[prost(int64, tag = "6")]
-    pub ended_at: Timestamp,
+    /// When the run started, or `None` if it never started.
+    #[prost(int64, optional, tag = "5")]
+    pub started_at: Option<Timestamp>,
+    /// When the run ended, or `None` if it has not ended.
+    #[prost(int64, optional, tag = "6")]
+    pub ended_at: Option<Timestamp>,
     /// Why the run did not complete.
     #[prost(string, tag = "7")]
     pub message: String,
@@ -88,13 +88,13 @@ pub struct RunService {
     /// The run's new state. RUNNING starts a run.
     #[prost(enumeration = "RunState", tag = "2")]
     pub state: i32,
-    /// The scheduled time to handle, which must be later than all handled times. 0 for a manually started
-    /// run.
-    #[prost(int64, tag = "3")]
-    pub tick: Timestamp,
+    /// The scheduled time to handle, which must be later than all handled times. `None` for a manually
+    /// started run.
+    #[prost(int64, optional, tag = "3")]
+    pub tick: Option<Timestamp>,
     /// For a series of scheduled times without a run, the first of these times.
-    #[prost(int64, tag = "4")]
-    pub first_tick: Timestamp,
+    #[prost(int64, optional, tag = "4")]
+    pub first_tick: Option<Timestamp>,
     /// The `job_iteration` that identifies the run that ended.
     #[prost(uint64, tag = "5")]
     pub iteration: u64,

@@ -11,9 +11,9 @@ pub struct ServiceImport {
     #[prost(message, repeated, tag = "1")]
     pub pins: Vec<ImportPin>,
     /// The end of the start-up period, during which a task may fail because other imported services are still
-    /// starting. 0 until the service's first task is assigned.
-    #[prost(int64, tag = "2")]
-    pub startup_until: Timestamp,
+    /// starting. `None` until the service's first task is assigned.
+    #[prost(int64, optional, tag = "2")]
+    pub startup_until: Option<Timestamp>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -18,9 +18,9 @@ pub struct JoinToken {
     pub digest: Vec<u8>,
     #[prost(int64, tag = "4")]
     pub created_at: Timestamp,
-    /// When the token expires, or 0 if it never does.
-    #[prost(int64, tag = "5")]
-    pub expires_at: Timestamp,
+    /// When the token expires, or `None` if it never does.
+    #[prost(int64, optional, tag = "5")]
+    pub expires_at: Option<Timestamp>,
     /// How many more nodes may join with this token. Absent if there is no limit.
     #[prost(uint32, optional, tag = "6")]
     pub uses_left: Option<u32>,
@@ -29,7 +29,7 @@ pub struct JoinToken {
 impl JoinToken {
     /// Whether a node may join with this token.
     pub fn is_valid(&self, now: Timestamp) -> bool {
-        (self.expires_at == 0 || now < self.expires_at) && self.uses_left != Some(0)
+        self.expires_at.is_none_or(|at| now < at) && self.uses_left != Some(0)
     }
 }
 

@@ -14,9 +14,9 @@ pub struct LocalImage {
     /// The architecture as registries name it, such as `amd64`.
     #[prost(string, tag = "2")]
     pub architecture: String,
-    /// When the image got its tag on that manager. 0 if the Engine does not know.
-    #[prost(int64, tag = "3")]
-    pub tagged_at: Timestamp,
+    /// When the image got its tag on that manager. `None` if the Engine does not know.
+    #[prost(int64, optional, tag = "3")]
+    pub tagged_at: Option<Timestamp>,
     /// The ids of the nodes that keep a copy. The first is that manager.
     #[prost(string, repeated, tag = "4")]
     pub nodes: Vec<String>,

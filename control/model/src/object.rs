@@ -81,9 +81,10 @@ pub struct Cluster {
     /// (`control/orchestrator/src/feature_level.rs`).
     #[prost(uint32, tag = "16")]
     pub level: u32,
-    /// The time since which all nodes have supported a higher feature level. 0 while any node does not.
-    #[prost(int64, tag = "17")]
-    pub next_level_since: Timestamp,
+    /// The time since which all nodes have supported a higher feature level. `None` while any node does
+    /// not.
+    #[prost(int64, optional, tag = "17")]
+    pub next_level_since: Option<Timestamp>,
     /// The 32-byte key that signs each [`crate::CommitProof`], so that nodes cannot forge one.
     #[prost(bytes = "vec", tag = "18")]
     pub commit_proof_key: Vec<u8>,
@@ -164,9 +165,9 @@ pub struct Node {
     pub state: i32,
     #[prost(string, tag = "11")]
     pub message: String,
-    /// When the node was marked down. 0 while the node is not down.
-    #[prost(int64, tag = "12")]
-    pub down_since: Timestamp,
+    /// When the node was marked down. `None` while the node is not down.
+    #[prost(int64, optional, tag = "12")]
+    pub down_since: Option<Timestamp>,
     /// The SHA-256 of the trusted root certificates (in PEM form) that the node last received.
     #[prost(bytes = "vec", tag = "13")]
     pub trust_digest: Vec<u8>,
@@ -207,9 +208,9 @@ pub struct Node {
     /// opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub imported_role: Option<i32>,
-    /// When a user last changed the node's availability to `drain`, or 0.
-    #[prost(int64, tag = "33")]
-    pub drained_at: Timestamp,
+    /// When a user last changed the node's availability to `drain`, if ever.
+    #[prost(int64, optional, tag = "33")]
+    pub drained_at: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -399,8 +400,8 @@ pub struct JobStatus {
     /// The number of the current run, starting at 0.
     #[prost(uint64, tag = "1")]
     pub iteration: u64,
-    #[prost(int64, tag = "2")]
-    pub last_execution: Timestamp,
+    #[prost(int64, optional, tag = "2")]
+    pub last_execution: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -462,23 +463,21 @@ pub struct Task {
     #[prost(message, optional, tag = "14")]
     pub endpoint: Option<EndpointSpec>,
     /// For a delayed restart, the earliest time at which the desired state may change from READY to RUNNING.
-    /// 0 if there is no delay.
-    #[prost(int64, tag = "15")]
-    pub start_not_before: Timestamp,
+    /// `None` if there is no delay.
+    #[prost(int64, optional, tag = "15")]
+    pub start_not_before: Option<Timestamp>,
     /// The [`UpdateProgress::number`] of the update that watches this task for failure. 0 if no update does.
     #[prost(uint64, tag = "16")]
     pub update: u64,
-    /// When the managers learned that the task is running; 0 until then. An update's monitoring period starts
-    /// at this time.
-    #[prost(int64, tag = "17")]
-    pub ran_at: Timestamp,
-    /// When the managers learned that the task ended or became unhealthy while it should have been running; 0
-    /// otherwise.
-    #[prost(int64, tag = "18")]
-    pub failed_at: Timestamp,
-    /// When the managers decided that the task should stop; 0 until then.
-    #[prost(int64, tag = "19")]
-    pub stop_requested_at: Timestamp,
+    /// When the managers learned that the task is running. An update's monitoring period starts at this time.
+    #[prost(int64, optional, tag = "17")]
+    pub ran_at: Option<Timestamp>,
+    /// When the managers learned that the task ended or became unhealthy while it should have been running.
+    #[prost(int64, optional, tag = "18")]
+    pub failed_at: Option<Timestamp>,
+    /// When the managers decided that the task should stop.
+    #[prost(int64, optional, tag = "19")]
+    pub stop_requested_at: Option<Timestamp>,
     /// For a task of a job, the number of the job's run. Such a task has the desired state COMPLETE instead
     /// of RUNNING.
     #[prost(uint64, optional, tag = "20")]
@@ -505,9 +504,9 @@ pub struct Task {
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
     /// For a task of an imported service, the end of the service's start-up period, copied when the task was
-    /// assigned. 0 for all other tasks.
-    #[prost(int64, tag = "35")]
-    pub startup_until: Timestamp,
+    /// assigned. `None` for all other tasks.
+    #[prost(int64, optional, tag = "35")]
+    pub startup_until: Option<Timestamp>,
     /// Whether the task's data was moved from the node where the task ran to `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,

@@ -67,9 +67,9 @@ pub struct BackupRepository {
     /// ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
-    /// When the last prune job ended; 0 before the first.
-    #[prost(int64, tag = "5")]
-    pub pruned_at: Timestamp,
+    /// When the last prune job ended; `None` before the first.
+    #[prost(int64, optional, tag = "5")]
+    pub pruned_at: Option<Timestamp>,
     /// The error of the last prune job, if it failed.
     #[prost(string, tag = "6")]
     pub prune_error: String,

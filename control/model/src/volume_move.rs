@@ -83,12 +83,12 @@ pub struct VolumeMove {
     pub source: MoveStatus,
     #[prost(message, required, tag = "10")]
     pub target: MoveStatus,
-    /// When all tasks had stopped; 0 before that.
-    #[prost(int64, tag = "11")]
-    pub stopped_at: Timestamp,
-    /// When the move succeeded or failed; 0 before that.
-    #[prost(int64, tag = "12")]
-    pub decided_at: Timestamp,
+    /// When all tasks had stopped; `None` before that.
+    #[prost(int64, optional, tag = "11")]
+    pub stopped_at: Option<Timestamp>,
+    /// When the move succeeded or failed; `None` before that.
+    #[prost(int64, optional, tag = "12")]
+    pub decided_at: Option<Timestamp>,
     /// The recovery point to use if this move is a failover. In a failover, the source is down, and the data
     /// comes from the standby copy on the target.
     #[prost(message, optional, tag = "13")]

@@ -31,8 +31,8 @@ pub struct VolumeRecord {
     #[prost(string, tag = "6")]
     pub hostname: String,
     /// When the node went down, if the volume is lost.
-    #[prost(int64, tag = "7")]
-    pub lost_at: Timestamp,
+    #[prost(int64, optional, tag = "7")]
+    pub lost_at: Option<Timestamp>,
     /// The ids of the nodes that held the data earlier.
     #[prost(string, repeated, tag = "8")]
     pub previous_nodes: Vec<String>,
@@ -60,9 +60,9 @@ pub struct VolumeRecord {
     /// The volume's latest recorded backup. No other backup is ever restored automatically.
     #[prost(message, optional, tag = "15")]
     pub backup: Option<BackupRef>,
-    /// When the last failed backup job ended. 0 if a later job stored a backup.
-    #[prost(int64, tag = "16")]
-    pub backup_failed_at: Timestamp,
+    /// When the last failed backup job ended. `None` if a later job stored a backup.
+    #[prost(int64, optional, tag = "16")]
+    pub backup_failed_at: Option<Timestamp>,
     /// The error of the last backup job.
     #[prost(string, tag = "17")]
     pub backup_error: String,
@@ -97,9 +97,9 @@ impl VolumeRecord {
         self.is_established || self.source() == VolumeSource::Existing
     }
 
-    /// The time of the recorded backup; 0 if there is none.
-    pub fn last_backup_at(&self) -> Timestamp {
-        self.backup.as_ref().map_or(0, |backup| backup.at)
+    /// The time of the recorded backup, if there is one.
+    pub fn last_backup_at(&self) -> Option<Timestamp> {
+        self.backup.as_ref().map(|backup| backup.at)
     }
 }
 

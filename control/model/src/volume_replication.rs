@@ -29,10 +29,10 @@ pub struct VolumeReplication {
     pub interval: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
-    /// When the standby copy expires. It is then removed, unless the source is unavailable. 0 while a task
-    /// needs the replication.
-    #[prost(int64, tag = "7")]
-    pub expires_at: Timestamp,
+    /// When the standby copy expires. It is then removed, unless the source is unavailable. `None` while a
+    /// task needs the replication.
+    #[prost(int64, optional, tag = "7")]
+    pub expires_at: Option<Timestamp>,
     /// Whether the label `skep.volume.replication-nodes` no longer allows the standby node. The source then
     /// stops sending.
     #[prost(bool, tag = "13")]
@@ -125,8 +125,8 @@ pub struct VolumeLease {
     pub is_lost: bool,
     /// The latest time at which a witness in `votes` may have had contact with the lease's node. The tasks
     /// may have run until about then.
-    #[prost(int64, tag = "8")]
-    pub last_contact_at: Timestamp,
+    #[prost(int64, optional, tag = "8")]
+    pub last_contact_at: Option<Timestamp>,
 }
 
 impl VolumeLease {

@@ -20,13 +20,14 @@ pub fn overdue<'a>(
     members: &'a BTreeSet<u64>,
     now: Timestamp,
 ) -> impl Iterator<Item = &'a str> {
-    let never_connected =
-        |node: &Node| !node.had_session && node.state() == NodeState::Down && node.down_since != 0;
+    let never_connected = |node: &Node| !node.had_session && node.state() == NodeState::Down;
     let nodes = state.nodes.values().filter(move |node| {
         never_connected(node)
             && node.imported_role.is_none()
             && !members.contains(&node.raft_id)
-            && now - node.down_since >= FIRST_SESSION_TIMEOUT
+            && node
+                .down_since
+                .is_some_and(|since| now - since >= FIRST_SESSION_TIMEOUT)
     });
     nodes.map(|node| node.id.as_str())
 }

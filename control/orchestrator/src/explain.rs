@@ -192,9 +192,11 @@ fn explain_pending(state: &ClusterState, task: &Task, title: &str, now: Timestam
 
 /// Explains a task that is ready but may not start yet.
 fn explain_waiting(task: &Task, title: &str, now: Timestamp) -> Explanation {
-    let remaining_secs = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
+    let remaining_secs = task
+        .start_not_before
+        .map(|at| (at - now + SECOND - 1).div_euclid(SECOND));
     match remaining_secs {
-        1.. => explanation(
+        Some(remaining_secs @ 1..) => explanation(
             format!(
                 "{title} starts in {remaining_secs} s: the one before it failed, and the restart delay is not over"
             ),

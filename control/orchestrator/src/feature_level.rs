@@ -127,6 +127,6 @@ pub fn common_level(state: &ClusterState) -> u32 {
 /// The time at which the level will rise automatically. `None` while some node does not support the next
 /// level.
 pub fn auto_raise_at(state: &ClusterState) -> Option<Timestamp> {
-    let since = state.cluster.as_ref()?.next_level_since;
-    (since != 0).then(|| since + AUTO_RAISE_DELAY)
+    let since = state.cluster.as_ref()?.next_level_since?;
+    Some(since + AUTO_RAISE_DELAY)
 }

@@ -402,11 +402,11 @@ fn backup_is_missing(
     };
     let text = match records
         .iter()
-        .map(|record| record.map_or(0, VolumeRecord::last_backup_at))
+        .map(|record| record.and_then(VolumeRecord::last_backup_at))
         .min()?
     {
-        0 => format!("{what}. There is no backup yet"),
-        at => format!(
+        None => format!("{what}. There is no backup yet"),
+        Some(at) => format!(
             "{what}. The newest backup is {} old",
             format_age(observations.now - at / SECOND)
         ),

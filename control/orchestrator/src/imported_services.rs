@@ -31,9 +31,12 @@ pub fn is_available(state: &ClusterState, node: &Node, task: &Task) -> bool {
 
 /// Whether the next task in this slot is still pinned. For a global service, each node is a slot.
 pub fn is_pinned(state: &ClusterState, service: &Service, slot: SlotKey, now: Timestamp) -> bool {
-    // Count only tasks that Skep has started. Tasks that ran in Docker Swarm have a `startup_until` of 0.
+    // Count only tasks that Skep has started. Tasks that ran in Docker Swarm have no `startup_until`.
     let has_started = |task: &Task| {
-        task.startup_until != 0 && task.ran_at != 0 && (task.failed_at == 0 || now >= task.startup_until)
+        task.ran_at.is_some()
+            && task
+                .startup_until
+                .is_some_and(|until| task.failed_at.is_none() || now >= until)
     };
     find_pin(service, slot).is_some()
         && !state
@@ -56,18 +59,12 @@ pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, slot: Slot
 /// Begins the service's start-up period, and returns the time at which it ends. Call this when a task is
 /// assigned. The period is extended while some hosts of the old swarm have not joined, because the service
 /// may depend on a task that waits for such a host.
-pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Timestamp {
-    let Some(import) = state
-        .services
-        .get(service_id)
-        .and_then(|service| service.import.as_ref())
-    else {
-        return 0;
-    };
-    if import.startup_until != 0 && state.nodes.values().all(|node| node.imported_role.is_none()) {
+pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Option<Timestamp> {
+    let import = state.services.get(service_id)?.import.as_ref()?;
+    if import.startup_until.is_some() && state.nodes.values().all(|node| node.imported_role.is_none()) {
         return import.startup_until;
     }
-    let until = now.saturating_add(STARTUP_PERIOD);
+    let until = Some(now.saturating_add(STARTUP_PERIOD));
     if let Some(mut service) = state.services.edit(service_id) {
         service.import.get_or_insert_default().startup_until = until;
     }

@@ -59,8 +59,8 @@ pub fn take_over(
     let node = Arc::make_mut(node);
     // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would
     // leave no time to downgrade nodes.
-    if cluster.next_level_since != 0 {
-        cluster.next_level_since = now;
+    if let Some(since) = &mut cluster.next_level_since {
+        *since = now;
     }
     // If the state was migrated from Docker Swarm, it has never run on Skep, and needs no warning about the
     // age of its data.
@@ -82,7 +82,7 @@ pub fn take_over(
     node.trust_digest = root_ca::digest(&root_ca::trusted(cluster));
     node.issuer_digest = root_ca::digest(root_ca::signing(cluster));
     // The host has not reported yet whether it can take tasks.
-    (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
+    (node.state, node.down_since) = (NodeState::Unknown as i32, None);
     (node.message, node.is_isolated, node.clock_ahead_s) = (String::new(), false, 0);
     Ok(state)
 }

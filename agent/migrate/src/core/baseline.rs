@@ -201,7 +201,7 @@ fn completed(skep: &ClusterState, service: &Service) -> usize {
     let may_exit = policy.is_some_and(|policy| policy.condition() != RestartCondition::Any);
     let tasks = skep.tasks.by(By::Service, &service.id);
     tasks
-        .filter(|task| may_exit && task.startup_until != 0 && task.status.state() == TaskState::Complete)
+        .filter(|task| may_exit && task.startup_until.is_some() && task.status.state() == TaskState::Complete)
         .count()
 }
 

@@ -136,7 +136,7 @@ fn list(state: &ClusterState) -> Overview {
                 "{} no longer allows this node, so the standby copy is removed within a day",
                 labels::NODES
             )),
-            Some(Ok(_)) if replication.expires_at != 0 => {
+            Some(Ok(_)) if replication.expires_at.is_some() => {
                 Some("another standby replaces it, so it is kept for a day".to_string())
             }
             Some(Ok(_)) => None,
@@ -288,14 +288,15 @@ fn nearest_recovery_point(
     volume: String,
     at: Timestamp,
 ) -> Option<NearestRecoveryPoint> {
-    let saved_at = local_volumes::record(state, node_id, &volume).map_or(0, VolumeRecord::last_backup_at);
+    let saved_at = local_volumes::record(state, node_id, &volume).and_then(VolumeRecord::last_backup_at);
     let mut standbys = failover::complete_standbys(state, node_id, &[volume]).into_iter();
     standbys.find_map(|replication| {
         let found = *replication
             .recovery_points
             .iter()
             .rfind(|recovery_point| **recovery_point <= at)?;
-        let is_nearest = at <= replication.standby.at || saved_at <= replication.standby.at;
+        let is_nearest =
+            at <= replication.standby.at || saved_at.is_none_or(|at| at <= replication.standby.at);
         (is_nearest && state.may_run(&replication.to)).then(|| NearestRecoveryPoint {
             recovery_point: RecoveryPoint {
                 replication_id: replication.id.clone(),

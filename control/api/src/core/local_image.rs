@@ -105,15 +105,15 @@ fn names_registry(name: &str) -> bool {
 pub fn may_be_built(image: &Value) -> bool {
     match image["Descriptor"].as_object() {
         Some(_) => image["Descriptor"]["annotations"]["io.containerd.image.name"].is_null(),
-        None => image["RepoDigests"][0].is_null() && tagged_at(image) != 0,
+        None => image["RepoDigests"][0].is_null() && tagged_at(image).is_some(),
     }
 }
 
-fn tagged_at(image: &Value) -> Timestamp {
+fn tagged_at(image: &Value) -> Option<Timestamp> {
     let time = image["Metadata"]["LastTagTime"].as_str();
     let time = time.and_then(|time| time.parse::<jiff::Timestamp>().ok());
     time.and_then(|time| time.as_nanosecond().try_into().ok())
-        .unwrap_or(0)
+        .filter(|at| *at != 0)
 }
 
 /// Chooses between the `inspected` image of the manager `node_id`, and the `previous` image of the same tag.

@@ -307,7 +307,7 @@ fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
         })
     });
     let waits_for = waits_for(state, volume_move);
-    let has_paused = volume_move.stopped_at != 0 && volume_move.decided_at != 0;
+
     MoveRow {
         id: volume_move.id.clone(),
         volumes: volume_move.volumes.clone(),
@@ -325,10 +325,9 @@ fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
         done_bytes: volume_move.source.done_bytes,
         sent_bytes: volume_move.source.sent_bytes,
         is_relayed: volume_move.source.is_relayed,
-        pause_ms: if has_paused {
-            (volume_move.decided_at - volume_move.stopped_at) / 1_000_000
-        } else {
-            0
+        pause_ms: match (volume_move.stopped_at, volume_move.decided_at) {
+            (Some(stopped_at), Some(decided_at)) => (decided_at - stopped_at) / 1_000_000,
+            _ => 0,
         },
         starting: starting_tasks(state, volume_move),
     }

@@ -72,9 +72,9 @@ mod tests {
             worker_token: text(1),
             manager_token: text(2),
             join_tokens: vec![
-                ending(3, Role::Worker, 100, None),
-                ending(4, Role::Manager, 0, Some(1)),
-                ending(5, Role::Worker, 0, Some(0)),
+                ending(3, Role::Worker, Some(100), None),
+                ending(4, Role::Manager, None, Some(1)),
+                ending(5, Role::Worker, None, Some(0)),
             ],
             ..Default::default()
         };

@@ -134,7 +134,7 @@ fn manager_calls() -> Vec<Vec<Body>> {
         id: "extra".to_string(),
         service_id: "id-web".to_string(),
         slot: 3,
-        start_not_before: SECOND,
+        start_not_before: Some(SECOND),
         ..CreateTask::default()
     };
     let steps = [TaskAction::Create(create), TaskAction::Evict("task1".to_string())];

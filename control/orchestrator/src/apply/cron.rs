@@ -24,10 +24,9 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
             "service {name} cannot run: it has no schedule"
         )));
     };
-    let is_manual = c.tick == 0;
     match c.state() {
         RunState::Complete | RunState::Failed | RunState::Replaced => finish_run(cron, at, c),
-        _ if !is_manual && c.tick <= cron.last_handled => {
+        _ if c.tick.is_some_and(|tick| tick <= cron.last_handled) => {
             return Err(failed_precondition(format!(
                 "this run of {name} was decided on before"
             )));
@@ -38,8 +37,8 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
         }
         RunState::Skipped | RunState::Missed => record_skipped(cron, c),
     }
-    if !is_manual {
-        cron.last_handled = c.tick.max(cron.last_handled);
+    if let Some(tick) = c.tick {
+        cron.last_handled = tick.max(cron.last_handled);
     }
     trim_history(cron, c.history_limit);
     at.touch(&mut service.meta);
@@ -60,18 +59,18 @@ fn start_run(
             Concurrency::Allow => {}
             Concurrency::Replace => {
                 run.state = RunState::Replaced as i32;
-                run.ended_at = at.now;
+                run.ended_at = Some(at.now);
                 run.message = "the next run took its place".to_string();
             }
         }
     }
     job.iteration += 1;
-    job.last_execution = at.now;
-    let is_manual = c.tick == 0;
+    job.last_execution = Some(at.now);
+
     cron.runs.push(Run {
-        tick: if is_manual { at.now } else { c.tick },
-        is_manual,
-        started_at: at.now,
+        tick: c.tick.unwrap_or(at.now),
+        is_manual: c.tick.is_none(),
+        started_at: Some(at.now),
         iteration: job.iteration,
         ..Run::default()
     });
@@ -84,7 +83,7 @@ fn finish_run(cron: &mut CronStatus, at: ApplyContext, c: &RunService) {
     let run = runs.find(|run| run.state() == RunState::Running && run.iteration == c.iteration);
     if let Some(run) = run {
         run.state = c.state;
-        run.ended_at = at.now;
+        run.ended_at = Some(at.now);
         run.message.clone_from(&c.message);
     }
 }
@@ -92,12 +91,12 @@ fn finish_run(cron: &mut CronStatus, at: ApplyContext, c: &RunService) {
 /// Records that a scheduled run was skipped or missed. Consecutive runs with the same outcome share one
 /// history entry.
 fn record_skipped(cron: &mut CronStatus, c: &RunService) {
-    let first_tick = if c.first_tick == 0 { c.tick } else { c.first_tick };
+    let tick = c.tick.unwrap_or_default();
     match cron.runs.last_mut() {
-        Some(last) if last.state == c.state => last.tick = c.tick,
+        Some(last) if last.state == c.state => last.tick = tick,
         _ => cron.runs.push(Run {
-            tick: c.tick,
-            first_tick,
+            tick,
+            first_tick: c.first_tick.or(c.tick),
             state: c.state,
             ..Run::default()
         }),

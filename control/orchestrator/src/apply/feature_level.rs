@@ -26,7 +26,7 @@ pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> Appl
     if let Some(cluster) = &mut state.cluster {
         let cluster = Arc::make_mut(cluster);
         cluster.level = c.level;
-        cluster.next_level_since = 0;
+        cluster.next_level_since = None;
         at.touch(&mut cluster.meta);
     }
     track_next_level(state, at);
@@ -39,7 +39,7 @@ pub fn track_next_level(state: &mut ClusterState, at: ApplyContext) {
     let is_supported =
         !state.nodes.is_empty() && state.nodes.values().all(|node| node.max_level > state.level());
     let Some(cluster) = &mut state.cluster else { return };
-    if is_supported != (cluster.next_level_since != 0) {
-        Arc::make_mut(cluster).next_level_since = if is_supported { at.now } else { 0 };
+    if is_supported != cluster.next_level_since.is_some() {
+        Arc::make_mut(cluster).next_level_since = is_supported.then_some(at.now);
     }
 }

@@ -126,7 +126,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
     }
     let node = Arc::make_mut(node);
     if c.spec.availability() == Availability::Drain && node.spec.availability() != Availability::Drain {
-        node.drained_at = at.now;
+        node.drained_at = Some(at.now);
     }
     node.spec = c.spec.clone();
     at.touch(&mut node.meta);
@@ -190,7 +190,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     node.has_left |= c.is_leaving;
     if let Some(new_state) = c.state.and_then(|s| NodeState::try_from(s).ok()) {
         if new_state != node.state() {
-            node.down_since = if new_state == NodeState::Down { at.now } else { 0 };
+            node.down_since = (new_state == NodeState::Down).then_some(at.now);
         }
         node.state = new_state as i32;
         // A node becomes ready only by opening a session with a manager.

@@ -61,7 +61,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
         update_progress: None,
         job: is_job(&c.spec).then_some(JobStatus {
             iteration: 0,
-            last_execution: at.now,
+            last_execution: Some(at.now),
         }),
         cron: None,
         bound_names: Vec::new(),
@@ -115,7 +115,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
     // An update reruns a job, unless the service has a schedule.
     if let Some(job) = service.job.as_mut().filter(|_| service.cron.is_none()) {
         job.iteration += 1;
-        job.last_execution = at.now;
+        job.last_execution = Some(at.now);
     }
     service.update_status = c.rollback.then(|| UpdateStatus {
         state: "rollback_started".to_string(),

@@ -447,16 +447,16 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         task.status.container = task.status.container.or(container);
         // Move `is_data_elsewhere` from the status to the task, because later reports replace the status.
         let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
-        if reported.state == TaskState::Running as i32 && task.ran_at == 0 {
-            task.ran_at = at.now;
+        if reported.state == TaskState::Running as i32 && task.ran_at.is_none() {
+            task.ran_at = Some(at.now);
             task.is_data_elsewhere = is_data_elsewhere && local_volumes::may_be_elsewhere(state, &task);
             bind::on_running(state, at, &task);
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became
         // unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;
-        if has_failed && should_run(&task) && task.failed_at == 0 {
-            task.failed_at = at.now;
+        if has_failed && should_run(&task) && task.failed_at.is_none() {
+            task.failed_at = Some(at.now);
         }
         at.touch(&mut task.meta);
         if had_addresses && !holds_addresses(&task) {

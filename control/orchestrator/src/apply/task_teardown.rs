@@ -19,7 +19,7 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str,
     let had_addresses = holds_addresses(&task);
     let is_stopping = should_run(&task) && desired > TaskState::Complete;
     if is_stopping {
-        task.stop_requested_at = at.now;
+        task.stop_requested_at = Some(at.now);
     }
     if is_stopping && task.status.state == TaskState::Running as i32 {
         task.withdrawn_at = at.index;

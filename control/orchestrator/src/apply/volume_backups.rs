@@ -33,7 +33,7 @@ pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupR
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {
             // New credentials may fix the failure, so retry backups without delay.
-            record.backup_failed_at = 0;
+            record.backup_failed_at = None;
             if old.is_none() {
                 forget_backups(record);
             }
@@ -42,7 +42,7 @@ pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupR
     state.backup_repository = c.repository.clone().map(|new| {
         Arc::new(BackupRepository {
             since: old.as_ref().map_or(at.now, |old| old.since),
-            pruned_at: old.as_ref().map_or(0, |old| old.pruned_at),
+            pruned_at: old.as_ref().and_then(|old| old.pruned_at),
             prune_error: String::new(),
             ..new
         })
@@ -202,7 +202,7 @@ fn advance(
     let job = job.clone();
     if let (VolumeJobKind::Prune, Some(repository)) = (job.kind(), &mut state.backup_repository) {
         let repository = Arc::make_mut(repository);
-        (repository.pruned_at, repository.prune_error) = (at.now, job.status.error.clone());
+        (repository.pruned_at, repository.prune_error) = (Some(at.now), job.status.error.clone());
     }
     for name in &job.volumes {
         let Some(id) = local_volumes::record(state, &job.node_id, name).map(|record| record.id.clone())
@@ -227,7 +227,7 @@ fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
     }
     record.backup_error.clone_from(&job.status.error);
     if job.status.backup.is_empty() {
-        record.backup_failed_at = at.now;
+        record.backup_failed_at = Some(at.now);
         return;
     }
     record.backup = Some(BackupRef {
@@ -236,7 +236,7 @@ fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
         number: job.number,
         generation: record.generation,
     });
-    record.backup_failed_at = 0;
+    record.backup_failed_at = None;
     record.has_unrecorded_backups = false;
     record.is_established = true;
 }

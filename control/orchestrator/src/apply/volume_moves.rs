@@ -63,7 +63,7 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, c: &StartMoves) -> Appl
         };
         if let Some(recovery_point) = &requested.recovery_point {
             check_failover(state, requested, recovery_point)?;
-            (stored.phase, stored.stopped_at) = (MovePhase::Sending as i32, at.now);
+            (stored.phase, stored.stopped_at) = (MovePhase::Sending as i32, Some(at.now));
         }
         moves.insert(requested.id.clone(), Arc::new(stored));
     }
@@ -152,7 +152,7 @@ fn fail(state: &mut ClusterState, at: ApplyContext, id: &str, error: &str) {
     volume_move.source.error.clear();
     volume_move.target.error.clear();
     volume_move.set_phase(MovePhase::Failed);
-    (volume_move.error, volume_move.decided_at) = (error.to_string(), at.now);
+    (volume_move.error, volume_move.decided_at) = (error.to_string(), Some(at.now));
     at.touch(&mut volume_move.meta);
 }
 
@@ -202,10 +202,10 @@ pub fn advance(state: &mut ClusterState, at: ApplyContext, step: &AdvanceMove) {
         (MovePhase::Stopping, MovePhase::Sending)
             if local_volumes::writers(state, &stored).next().is_none() =>
         {
-            volume_move.stopped_at = at.now;
+            volume_move.stopped_at = Some(at.now);
         }
         (MovePhase::Sending, MovePhase::Moved) if stored.target.is_complete => {
-            volume_move.decided_at = at.now;
+            volume_move.decided_at = Some(at.now);
             commit_move(state, at, &volume_move);
         }
         _ => return,

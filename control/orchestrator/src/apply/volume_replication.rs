@@ -34,7 +34,7 @@ pub fn set_interval(state: &mut ClusterState, at: ApplyContext, c: &SetReplicati
             .values_mut()
             .filter(|replication| !needed.contains(&replication.id))
         {
-            Arc::make_mut(replication).expires_at = at.now;
+            Arc::make_mut(replication).expires_at = Some(at.now);
         }
     }
     Ok(Applied::default())
@@ -137,7 +137,7 @@ fn put_lease(state: &mut ClusterState, at: ApplyContext, requested: &VolumeLease
             is_armed: false,
             votes: Vec::new(),
             is_lost: false,
-            last_contact_at: 0,
+            last_contact_at: None,
             ..requested.clone()
         };
         state
@@ -219,7 +219,7 @@ pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease)
             lease.is_armed = true;
         } else if lease.witnesses.contains(&c.node_id) && !lease.votes.contains(&c.node_id) {
             lease.votes.push(c.node_id.clone());
-            lease.last_contact_at = lease.last_contact_at.max(at.now.saturating_sub(c.silence));
+            lease.last_contact_at = lease.last_contact_at.max(Some(at.now.saturating_sub(c.silence)));
         }
     }
     Ok(Applied::default())

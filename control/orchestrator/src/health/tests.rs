@@ -285,7 +285,7 @@ fn reports_nearly_full_disk() {
 fn automatic_level_raise_is_announced_two_days_ahead() {
     let cluster = Cluster {
         level: 3,
-        next_level_since: DAY * 1_000_000_000,
+        next_level_since: Some(DAY * 1_000_000_000),
         ..Default::default()
     };
     let node = Node {

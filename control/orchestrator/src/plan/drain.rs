@@ -25,7 +25,9 @@ pub fn waits_until(round: &Round, task: &Task) -> Option<Timestamp> {
         && service.cron.is_none()
         && !task.preassigned
         && !local_volumes::is_tied(round.state, service, task);
-    let until = node.drained_at.saturating_add(update_settings::deadline(service));
+    let until = node
+        .drained_at?
+        .saturating_add(update_settings::deadline(service));
     (is_movable && is_healthy(task) && until > round.now).then_some(until)
 }
 

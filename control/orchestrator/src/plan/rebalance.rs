@@ -86,9 +86,10 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
         .values()
         .flatten()
         .filter(|t| t.is_rebalance)
-        .map(|t| t.failed_at);
-    let until = failed.max().filter(|at| *at != 0).unwrap_or(0) + FAILURE_BACKOFF;
-    if until > round.now && until != FAILURE_BACKOFF {
+        .filter_map(|t| t.failed_at);
+    if let Some(until) = failed.max().map(|at| at + FAILURE_BACKOFF)
+        && until > round.now
+    {
         round.wake_at(until);
         return false;
     }

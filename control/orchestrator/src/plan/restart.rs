@@ -54,8 +54,8 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
         return true;
     }
     let since = match policy.and_then(|p| p.window).unwrap_or(0) {
-        0 => 0,
-        window => task.failed_at.saturating_sub(window),
+        0 => None,
+        window => task.failed_at.map(|at| at.saturating_sub(window)),
     };
     let restarted = slot
         .iter()
@@ -73,25 +73,25 @@ pub fn is_attempt(task: &Task, other: &Task) -> bool {
 /// Whether the task's failure counts as a restart attempt. Failures in the start-up period of an imported
 /// service do not count.
 fn is_counted(task: &Task) -> bool {
-    task.failed_at != 0 && task.failed_at >= task.startup_until
+    task.failed_at
+        .is_some_and(|at| task.startup_until.is_none_or(|until| at >= until))
 }
 
-/// The earliest time at which the task's replacement may start, or 0 if it may start at once.
-pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Timestamp {
+/// The earliest time at which the task's replacement may start, or `None` if it may start at once.
+pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
     let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
     match (reason, delay.unwrap_or(RESTART_DELAY)) {
-        (ReplaceReason::NodeLost | ReplaceReason::Outdated, _) | (ReplaceReason::Ended, 0) => 0,
-        (ReplaceReason::Ended, delay) => round.now.saturating_add(delay),
+        (ReplaceReason::NodeLost | ReplaceReason::Outdated, _) | (ReplaceReason::Ended, 0) => None,
+        (ReplaceReason::Ended, delay) => Some(round.now.saturating_add(delay)),
     }
 }
 
-/// Whether the task ended while it was still waiting for its own restart delay, for example because its image
-/// is missing. Its replacement is created only after that delay. Otherwise the slot would be retried without
-/// any pause.
-pub fn is_delayed(round: &Round, task: &Task, reason: ReplaceReason) -> bool {
-    reason == ReplaceReason::Ended
-        && task.desired_state == TaskState::Ready as i32
-        && task.start_not_before > round.now
+/// The end of the task's own restart delay, if the task ended while it was still waiting for it, for example
+/// because its image is missing. Its replacement is created only after that delay. Otherwise the slot would
+/// be retried without any pause.
+pub fn delayed_until(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
+    let was_waiting = reason == ReplaceReason::Ended && task.desired_state == TaskState::Ready as i32;
+    task.start_not_before.filter(|at| was_waiting && *at > round.now)
 }
 
 /// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the
@@ -110,8 +110,8 @@ pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
             if round.touched.contains(task.id.as_str()) {
                 continue;
             }
-            if task.start_not_before > round.now {
-                round.wake_at(task.start_not_before);
+            if let Some(at) = task.start_not_before.filter(|at| *at > round.now) {
+                round.wake_at(at);
             } else if !is_blocked(round, slot) {
                 let desired = if task.job_iteration.is_some() {
                     TaskState::Complete

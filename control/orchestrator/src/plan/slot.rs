@@ -120,8 +120,8 @@ pub fn replace<'a>(
     reason: ReplaceReason,
     by_update: bool,
 ) {
-    if restart::is_delayed(round, task, reason) {
-        round.wake_at(task.start_not_before);
+    if let Some(until) = restart::delayed_until(round, task, reason) {
+        round.wake_at(until);
         return;
     }
     // Once the replacements have used up the restart attempts, waiting for another one would retry forever.
@@ -143,7 +143,7 @@ pub fn replace<'a>(
     }
     let not_before = restart::start_not_before(round, task, reason);
     let stops_first = !has_ended(task) && round.state.may_run(&task.node_id);
-    let waits = not_before != 0 || stops_first || restart::is_blocked(round, slot);
+    let waits = not_before.is_some() || stops_first || restart::is_blocked(round, slot);
     round.create(CreateTask {
         start_not_before: not_before,
         by_update,

@@ -120,11 +120,9 @@ fn orphan_lost_tasks<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
             continue;
         };
         round.service_id = &task.service_id;
-        let until = node.down_since + LOST_QUARANTINE_PERIOD;
-        if until <= round.now {
-            round.add_step(TaskAction::Orphan(task.id.clone()));
-        } else {
-            round.wake_at(until);
+        match node.down_since.map(|since| since + LOST_QUARANTINE_PERIOD) {
+            Some(until) if until > round.now => round.wake_at(until),
+            _ => round.add_step(TaskAction::Orphan(task.id.clone())),
         }
     }
 }

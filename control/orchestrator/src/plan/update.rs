@@ -148,11 +148,12 @@ impl<'a> Update<'a> {
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let stopped_at = match restart::replace_reason(round, new) {
             _ if !should_run(new) => new.stop_requested_at,
-            Some(_) => round.now,
+            Some(_) => Some(round.now),
             None => return false,
         };
-        let monitored_until = new.ran_at.saturating_add(update_settings::monitor(&self.config));
-        new.failed_at == 0 && (new.ran_at == 0 || stopped_at < monitored_until)
+        let monitor = update_settings::monitor(&self.config);
+        let monitored_until = new.ran_at.map(|at| at.saturating_add(monitor));
+        new.failed_at.is_none() && monitored_until.is_none_or(|until| stopped_at.is_none_or(|at| at < until))
     }
 
     /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or
@@ -189,8 +190,9 @@ impl<'a> Update<'a> {
     fn delayed_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
         let mut delayed = Vec::new();
         for task in &self.new_tasks {
-            let until = settled_at(task).saturating_add(self.config.delay);
-            if settled_at(task) != 0 && until > round.now {
+            if let Some(until) = settled_at(task).map(|at| at.saturating_add(self.config.delay))
+                && until > round.now
+            {
                 round.wake_at(until);
                 delayed.push(slot_key_of(task));
             }
@@ -203,8 +205,9 @@ impl<'a> Update<'a> {
         let timeout = update_settings::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
         let mut draining = Vec::new();
         for task in &self.draining {
-            let until = task.stop_requested_at.saturating_add(timeout);
-            if until > round.now {
+            if let Some(until) = task.stop_requested_at.map(|at| at.saturating_add(timeout))
+                && until > round.now
+            {
                 round.wake_at(until);
                 draining.push(slot_key_of(task));
             }
@@ -244,7 +247,7 @@ impl<'a> Update<'a> {
 
     /// Whether the update's last new task has been monitored for long enough.
     fn is_over(&self, round: &mut Round) -> bool {
-        let Some(last) = self.new_tasks.iter().map(|t| settled_at(t)).max() else {
+        let Some(last) = self.new_tasks.iter().filter_map(|t| settled_at(t)).max() else {
             return true;
         };
         let monitor = update_settings::monitor(&self.config);
@@ -266,16 +269,12 @@ impl<'a> Update<'a> {
 /// replaces it.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
-    settled_at(task) == 0 && newest.is_some_and(|t| settled_at(t) == 0)
+    settled_at(task).is_none() && newest.is_some_and(|t| settled_at(t).is_none())
 }
 
 /// The time at which the task first ran. If the task failed without running, this is the time of the failure.
-/// From the returned time on, the update counts the task's slot as replaced. Returns 0 if the task has
+/// From the returned time on, the update counts the task's slot as replaced. Returns `None` if the task has
 /// neither run nor failed.
-fn settled_at(task: &Task) -> Timestamp {
-    if task.ran_at != 0 {
-        task.ran_at
-    } else {
-        task.failed_at
-    }
+fn settled_at(task: &Task) -> Option<Timestamp> {
+    task.ran_at.or(task.failed_at)
 }

@@ -7,7 +7,12 @@ use skep_model::*;
 use super::world::*;
 use crate::abandoned_joins::{FIRST_SESSION_TIMEOUT, overdue};
 
-fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: Option<u32>) -> Applied {
+fn create_token(
+    world: &mut World,
+    id: &str,
+    expires_at: Option<Timestamp>,
+    uses_left: Option<u32>,
+) -> Applied {
     world.apply(Change::CreateJoinToken(CreateJoinToken {
         token: JoinToken {
             id: id.into(),
@@ -36,7 +41,7 @@ fn joins(world: &mut World, id: &str, token: &str) -> bool {
 fn last_token_use_admits_only_one_node() {
     let mut world = World::new();
     let version = world.state.cluster.as_ref().unwrap().meta.version;
-    create_token(&mut world, "t", 0, Some(2));
+    create_token(&mut world, "t", None, Some(2));
     assert!(joins(&mut world, "n1", "t"));
     assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
     // Two nodes join with the same token at once. Each node used a different manager, and both managers
@@ -56,8 +61,8 @@ fn last_token_use_admits_only_one_node() {
 fn token_is_invalid_after_expiry_or_removal() {
     let mut world = World::new();
     let end = world.now + 10 * SECOND;
-    create_token(&mut world, "short", end, None);
-    create_token(&mut world, "long", 0, None);
+    create_token(&mut world, "short", Some(end), None);
+    create_token(&mut world, "long", None, None);
     assert!(joins(&mut world, "n1", "short"));
     world.now = end;
     assert!(!joins(&mut world, "n2", "short"));
@@ -71,7 +76,7 @@ fn token_is_invalid_after_expiry_or_removal() {
 #[test]
 fn root_rotation_revokes_all_tokens() {
     let mut world = World::new();
-    create_token(&mut world, "t", 0, None);
+    create_token(&mut world, "t", None, None);
     let rotation = RootRotation {
         ca_cert: "new".into(),
         ..Default::default()

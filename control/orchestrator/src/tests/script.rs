@@ -288,7 +288,7 @@ fn describe(action: &TaskAction) -> String {
                 "run {} #{} tick {}: {word} {}\n",
                 r.service_id,
                 r.iteration,
-                r.tick / SECOND,
+                r.tick.map_or(0, |tick| tick / SECOND),
                 r.message
             )
         }

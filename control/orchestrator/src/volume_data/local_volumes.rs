@@ -167,7 +167,7 @@ pub fn node_with_data(task: &Task) -> &String {
     static NO_NODE: String = String::new();
     if task.is_data_elsewhere {
         &NO_NODE
-    } else if task.ran_at != 0 && !task.is_data_moved {
+    } else if task.ran_at.is_some() && !task.is_data_moved {
         &task.node_id
     } else {
         &task.volume_node

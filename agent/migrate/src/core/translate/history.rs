@@ -132,7 +132,7 @@ impl Builder<'_> {
         self.report(&node_id, &id, status)?;
         // Verify the result, because steps that cannot be applied are skipped without an error.
         match self.state.tasks.get(&id) {
-            Some(task) if task.ran_at != 0 => Ok(id),
+            Some(task) if task.ran_at.is_some() => Ok(id),
             Some(task) => Err(task.status.err.clone()),
             None => Err(format!("slot {} is taken", task.slot)),
         }

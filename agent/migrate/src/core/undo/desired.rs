@@ -197,7 +197,7 @@ fn pin_to_data(
     let nodes = tasks()
         .filter(|task| should_run(task) || !any_is_wanted)
         .filter_map(|task| {
-            let has_run = task.ran_at != 0;
+            let has_run = task.ran_at.is_some();
             let data_node = skep
                 .nodes
                 .get(if has_run { &task.node_id } else { &task.volume_node });

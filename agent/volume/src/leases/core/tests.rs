@@ -108,7 +108,7 @@ fn swarm(nodes: usize) -> ClusterState {
         id: "task".into(),
         service_id: "db".into(),
         slot: 1,
-        ran_at: 1,
+        ran_at: Some(1),
         ..Task::default()
     };
     (task.node_id, task.spec) = (name(SOURCE), service.spec.task.clone());

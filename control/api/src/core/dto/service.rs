@@ -110,7 +110,7 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
                 .filter(|_| is_job(&service.spec))
                 .map(|job| JobStatus {
                     job_iteration: VersionDto { index: job.iteration },
-                    last_execution: format_time(job.last_execution),
+                    last_execution: format_time(job.last_execution.unwrap_or_default()),
                 }),
         }
     }

@@ -101,7 +101,7 @@ async fn root_rotation_completion_is_retried() {
 async fn feature_level_rises_after_a_week_despite_failed_proposal() {
     let log = Leader::with_nodes(&["a"]).log;
     log.edit_cluster(|cluster| {
-        (cluster.level, cluster.next_level_since) = (feature_level::LATEST - 1, EPOCH)
+        (cluster.level, cluster.next_level_since) = (feature_level::LATEST - 1, Some(EPOCH))
     });
     tokio::spawn(upgrade::finish(log.clone()));
     log.fail(1);

@@ -55,7 +55,7 @@ pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str,
         tasks.retain(|task| local_volumes::task_volumes(state, task).contains(name));
         let has_run = tasks
             .iter()
-            .any(|task| task.ran_at != 0 && local_volumes::node_with_data(task) == node_id);
+            .any(|task| task.ran_at.is_some() && local_volumes::node_with_data(task) == node_id);
         let follows = |task: &&Task| {
             let mut mounts = lookup::mounts(state, task).into_iter();
             mounts.any(|mount| mount.follows_slot && mount.name == *name)
@@ -155,7 +155,7 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
     if let Some(other) = local_volumes::record(state, node_id, &record.name).map(|other| other.id.clone()) {
         update(state, &other, |other| {
             other.node_id.clear();
-            other.lost_at = at.now;
+            other.lost_at = Some(at.now);
         });
         if state.volumes[other.as_str()].backup.is_none() {
             state.volumes.remove(&other);
@@ -199,7 +199,7 @@ fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: 
     for id in stale.map(|task| task.id.clone()).collect::<Vec<_>>() {
         if let Some(mut task) = state.tasks.edit(&id) {
             task.volume_node.clone_from(&record.node_id);
-            task.is_data_moved = task.ran_at != 0;
+            task.is_data_moved = task.ran_at.is_some();
             at.touch(&mut task.meta);
         }
     }

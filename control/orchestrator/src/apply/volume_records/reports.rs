@@ -132,7 +132,7 @@ pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) 
         }
         let is_down = node.state() == NodeState::Down;
         update(state, &id, |record| {
-            record.lost_at = if is_down { node.down_since } else { at.now }
+            record.lost_at = if is_down { node.down_since } else { Some(at.now) }
         });
         promote_replica(state, at, &id);
         let record = &state.volumes[id.as_str()];

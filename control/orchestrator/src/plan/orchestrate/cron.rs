@@ -106,13 +106,13 @@ fn handle_due(round: &mut Round, service: &Service, settings: &Settings, due: Du
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),
         state: state as i32,
-        tick,
+        tick: Some(tick),
         concurrency: settings.concurrency as i32,
         history_limit: settings.history,
         ..RunService::default()
     };
     let missed = |first_tick: Timestamp, tick: Timestamp| RunService {
-        first_tick,
+        first_tick: Some(first_tick),
         ..step(RunState::Missed, tick)
     };
     let is_late = round.now - due.newest > settings.deadline;

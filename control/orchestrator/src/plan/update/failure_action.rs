@@ -98,8 +98,11 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
 pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
     let monitor = update_settings::monitor(config);
     let counts = |task: &&&Task| {
-        let early = task.ran_at == 0 || task.failed_at.saturating_sub(task.ran_at) <= monitor;
-        task.failed_at != 0 && early
+        let is_early = |failed_at: Timestamp| {
+            task.ran_at
+                .is_none_or(|ran_at| failed_at.saturating_sub(ran_at) <= monitor)
+        };
+        task.failed_at.is_some_and(is_early)
     };
     let failures: Vec<&'a Task> = new_tasks.iter().filter(counts).copied().collect();
     let ratio = failures.len() as f32 / total_slots.max(1) as f32;

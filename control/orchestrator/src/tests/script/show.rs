@@ -33,12 +33,7 @@ pub fn show(world: &World, what: &[&str]) -> String {
             let services = state.services.values();
             let runs = services.flat_map(|s| s.cron.iter().flat_map(|c| &c.runs).map(move |run| (s, run)));
             runs.map(|(service, run)| {
-                let first = if run.first_tick == 0 {
-                    run.tick
-                } else {
-                    run.first_tick
-                };
-                let first = first / SECOND;
+                let first = run.first_tick.unwrap_or(run.tick) / SECOND;
                 let tick = run.tick / SECOND;
                 let word = run.state().as_str();
                 let hand = if run.is_manual { "by hand " } else { "" };

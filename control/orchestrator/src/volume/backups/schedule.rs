@@ -43,8 +43,8 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
             let mut records = volumes
                 .iter()
                 .filter_map(|name| local_volumes::record(state, &node.id, name));
-            let is_backing_off = records
-                .any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY_DELAY);
+            let is_backing_off =
+                records.any(|record| record.backup_failed_at.is_some_and(|at| now < at + RETRY_DELAY));
             let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
             let failed_precondition = || {
                 busy_reason(state, &node.id, &volumes)
@@ -56,7 +56,10 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         }
     }
     let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_active());
-    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_INTERVAL {
+    let unpruned_since = repository
+        .pruned_at
+        .map_or(repository.since, |at| at.max(repository.since));
+    if is_idle && now >= unpruned_since + PRUNE_INTERVAL {
         // Prune on the node that made the newest backup, because that node is known to reach the repository.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
@@ -165,9 +168,9 @@ pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> 
         let backup = record.backup.as_ref();
         !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
     };
-    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::last_backup_at));
+    let saved = local.map(|record| record.filter(is_current).and_then(VolumeRecord::last_backup_at));
     match saved.min()? {
-        0 => {
+        None => {
             let with_data = group
                 .writers
                 .iter()
@@ -175,7 +178,7 @@ pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> 
             let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
             (!schedules.is_empty()).then(|| first.max(repository.since))
         }
-        saved => schedules
+        Some(saved) => schedules
             .iter()
             .filter_map(|schedule| schedule.next(saved, saved))
             .min(),

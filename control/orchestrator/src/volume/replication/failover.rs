@@ -201,7 +201,9 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
     // Count a standby copy even if its node is down, because that node may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {
-        replication.is_complete() && replication.expires_at == 0 && state.nodes.contains_key(&replication.to)
+        replication.is_complete()
+            && replication.expires_at.is_none()
+            && state.nodes.contains_key(&replication.to)
     })?;
     if let Some(advice) = rejoin_advice(state, node_id) {
         return Some(format!(

@@ -53,7 +53,8 @@ pub fn plan(
         } else if let Some(lease) = lease.filter(|lease| lease.is_revoked()) {
             let blocks_retry = |volume_move: &VolumeMove| {
                 !volume_move.phase().is_decided()
-                    || volume_move.phase() == MovePhase::Failed && now - volume_move.decided_at < RETRY_DELAY
+                    || volume_move.phase() == MovePhase::Failed
+                        && volume_move.decided_at.is_some_and(|at| now - at < RETRY_DELAY)
             };
             let proposed = failover::propose(state, group.node_id, &group.volumes).ok();
             let proposed = proposed.filter(|volume_move| !loses_too_much(state, lease, volume_move));
@@ -89,7 +90,11 @@ pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, volume_move: &V
         .recovery_point
         .as_ref()
         .and_then(|recovery_point| state.volume_replications.get(&recovery_point.replication_id));
-    replication.is_none_or(|replication| is_too_old(replication, lease.last_contact_at))
+    replication.is_none_or(|replication| {
+        lease
+            .last_contact_at
+            .is_some_and(|at| is_too_old(replication, at))
+    })
 }
 
 /// Derives the key for the messages between the lease's node and one witness.

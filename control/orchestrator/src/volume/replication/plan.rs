@@ -77,7 +77,7 @@ fn reconcile_group(
             replication.interval,
             replication.max_pause,
             replication.expires_at,
-        ) != (settings.interval, settings.max_pause, 0)
+        ) != (settings.interval, settings.max_pause, None)
         {
             plan.put.push(desired(replication.id.clone(), &replication.to));
         }
@@ -182,7 +182,7 @@ fn retire(
                 .is_err_and(|exclusion| exclusion.is_disabled)
         })
     };
-    let has_expired = replication.expires_at != 0 && replication.expires_at <= now;
+    let has_expired = replication.expires_at.is_some_and(|at| at <= now);
     let is_unreachable = state.nodes.contains_key(&replication.from) && !state.is_ready(&replication.from);
     let mut matching = groups
         .iter()
@@ -192,9 +192,9 @@ fn retire(
         || !is_unreachable && (has_expired || replication.volumes.iter().all(is_off))
     {
         plan.removed.push(replication.id.clone());
-    } else if replication.expires_at == 0 || is_forbidden != replication.is_forbidden {
+    } else if replication.expires_at.is_none() || is_forbidden != replication.is_forbidden {
         plan.put.push(VolumeReplication {
-            expires_at: now + RETENTION,
+            expires_at: Some(now + RETENTION),
             is_forbidden,
             recovery_points: Vec::new(),
             ..replication.clone()

@@ -204,7 +204,12 @@ pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Opt
         .filter(|replication| {
             replication.covers(&record.node_id, name) && state.nodes.contains_key(&replication.to)
         })
-        .filter(|replication| replication.is_complete() && replication.standby.at >= record.last_backup_at())
+        .filter(|replication| {
+            replication.is_complete()
+                && record
+                    .last_backup_at()
+                    .is_none_or(|at| replication.standby.at >= at)
+        })
         .max_by_key(|replication| replication.standby.at)
 }
 
@@ -237,7 +242,9 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
         Some(_) => return None,
         None => record.lost_at,
     };
-    let has_rejoined = |node: &Node| !node.has_left && node.meta.created_at + REJOIN_TOLERANCE >= lost_at;
+    let has_rejoined = |node: &Node| {
+        !node.has_left && lost_at.is_none_or(|at| node.meta.created_at + REJOIN_TOLERANCE >= at)
+    };
     let expected = record.marker();
     record.replicas.iter().find(|replica| {
         replica.node_id != record.node_id
