@@ -17,7 +17,7 @@ use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
 use skep_host::error_format::{chain, redact_passwords};
-use skep_model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
+use skep_model::{GenericResource, NetworkAttachment, NodeDescription, Platform, TaskId};
 use tokio::sync::watch;
 
 use crate::core::container::Container;
@@ -99,7 +99,7 @@ pub struct ContainerEvent {
     pub container_id: String,
     pub action: String,
     /// The id of the container's task. Empty if the container does not belong to a task.
-    pub task_id: String,
+    pub task_id: TaskId,
     /// The container's exit code. Set only for a `die` event.
     pub exit_code: Option<i64>,
 }
@@ -486,7 +486,7 @@ impl Engine {
             Ok(ContainerEvent {
                 container_id: actor.id.unwrap_or_default(),
                 action: event.action.unwrap_or_default(),
-                task_id: attributes.remove(label::TASK_ID).unwrap_or_default(),
+                task_id: attributes.remove(label::TASK_ID).unwrap_or_default().into(),
                 exit_code: attributes.get("exitCode").and_then(|code| code.parse().ok()),
             })
         });

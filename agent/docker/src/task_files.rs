@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_common::{FileContext, FileError, default_if_not_found, if_found};
+use skep_model::TaskId;
 
 use crate::core::secret_files::SecretFile;
 use crate::core::userns_remap::UsernsRemap;
@@ -39,8 +40,8 @@ impl TaskFiles {
     }
 
     /// The task's directory on disk.
-    pub fn directory(&self, task_id: &str) -> PathBuf {
-        self.disk.join(task_id)
+    pub fn directory(&self, task_id: &TaskId) -> PathBuf {
+        self.disk.join(task_id.as_str())
     }
 
     /// Writes the files to a new tmpfs for the task, replacing an earlier one.
@@ -50,14 +51,14 @@ impl TaskFiles {
     /// partial result.
     pub fn write(
         &self,
-        task_id: &str,
+        task_id: &TaskId,
         files: &[SecretFile],
         remap: UsernsRemap,
     ) -> Result<Vec<FileMount>, FileError> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
-        let directory = self.memory.join(task_id);
+        let directory = self.memory.join(task_id.as_str());
         remove(&directory)?;
         let mounted = fs::create_dir_all(&directory).and_then(|()| mount_tmpfs(&directory));
         mounted.on_file("create the tmpfs", &directory)?;
@@ -71,23 +72,23 @@ impl TaskFiles {
     }
 
     /// Removes the task's secrets and configs. Succeeds if there are none.
-    pub fn remove_secrets(&self, task_id: &str) -> Result<(), FileError> {
-        remove(&self.memory.join(task_id))
+    pub fn remove_secrets(&self, task_id: &TaskId) -> Result<(), FileError> {
+        remove(&self.memory.join(task_id.as_str()))
     }
 
     /// Removes all files of the task. Succeeds if there are none.
-    pub fn remove(&self, task_id: &str) -> Result<(), FileError> {
+    pub fn remove(&self, task_id: &TaskId) -> Result<(), FileError> {
         self.remove_secrets(task_id)?;
-        remove(&self.disk.join(task_id))
+        remove(&self.disk.join(task_id.as_str()))
     }
 
     /// Ids of the tasks that have files.
-    pub fn task_ids(&self) -> Result<BTreeSet<String>, FileError> {
+    pub fn task_ids(&self) -> Result<BTreeSet<TaskId>, FileError> {
         let mut ids = BTreeSet::new();
         for root in [&self.disk, &self.memory] {
             let entries = if_found(fs::read_dir(root)).on_file("list", root)?;
             let entries = entries.into_iter().flatten().flatten();
-            ids.extend(entries.map(|e| e.file_name().to_string_lossy().into_owned()));
+            ids.extend(entries.map(|e| TaskId::from(&*e.file_name().to_string_lossy())));
         }
         Ok(ids)
     }
@@ -138,17 +139,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = TaskFiles::new(&dir.path().join("state"), &dir.path().join("run"));
         assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
-        fs::create_dir_all(files.directory("t1")).unwrap();
+        fs::create_dir_all(files.directory(&"t1".into())).unwrap();
         fs::create_dir_all(dir.path().join("run/tasks/t2")).unwrap();
         assert_eq!(
             files.task_ids().unwrap(),
             BTreeSet::from(["t1".into(), "t2".into()])
         );
-        files.remove("t1").unwrap();
-        files.remove("t1").unwrap();
+        files.remove(&"t1".into()).unwrap();
+        files.remove(&"t1".into()).unwrap();
         assert_eq!(files.task_ids().unwrap(), BTreeSet::from(["t2".into()]));
         assert!(files.clear().is_empty());
         assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
-        assert_eq!(files.write("t3", &[], UsernsRemap::default()).unwrap(), []);
+        assert_eq!(
+            files.write(&"t3".into(), &[], UsernsRemap::default()).unwrap(),
+            []
+        );
     }
 }

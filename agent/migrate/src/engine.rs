@@ -188,7 +188,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     }
     let old = reader.read(&swarm_dir)?;
     let name = if is_local {
-        old.read_from.clone()
+        old.read_from.to_string()
     } else {
         hostname()?
     };

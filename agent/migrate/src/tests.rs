@@ -63,7 +63,7 @@ impl Recording {
 fn start(old: &OldSwarm, host: &str) -> TranslateOptions {
     TranslateOptions {
         keys: Cluster::default(),
-        node_id: node_named(old, host).map_or("new".to_string(), |node| node.id.clone()),
+        node_id: node_named(old, host).map_or("new".into(), |node| node.id.clone()),
         allowed: Vec::new(),
         firewalls: Vec::new(),
         volumes: Default::default(),

@@ -18,7 +18,7 @@ use skep_host::error_format::chain;
 use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
-use skep_model::{Change, PayloadKind, UpdatePayload};
+use skep_model::{Change, NodeId, PayloadKind, UpdatePayload};
 use skep_orchestrator::health::{Disks, HealthIssue, Observations, find};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::sync::watch;
@@ -47,12 +47,12 @@ const MAX_DISK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_CONCURRENT_QUERIES: usize = 16;
 
 /// Sends alerts whenever this node is the leader. Never returns.
-pub async fn run(host_context: HostContext, node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>) {
+pub async fn run(host_context: HostContext, node_id: NodeId, manager: watch::Receiver<Option<Arc<Manager>>>) {
     run_while_leader(manager, |manager| run_as_leader(&host_context, &node_id, manager)).await;
 }
 
 /// Sends alerts until the manager stops. While alerts are off, only waits for them to be turned on.
-async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) {
+async fn run_as_leader(host_context: &HostContext, node_id: &NodeId, manager: Arc<Manager>) {
     let mut states = manager.state();
     loop {
         let is_on = |state: &Arc<ClusterState>| stored_alerts(state).is_some();
@@ -78,14 +78,14 @@ async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<M
 /// Watches the swarm for one webhook.
 struct Alerter<'a> {
     host_context: &'a HostContext,
-    node_id: &'a str,
+    node_id: &'a NodeId,
     manager: &'a Manager,
     /// Id of the secret that holds the webhook.
     secret_id: String,
     tracker: AlertTracker,
     cache: health::Cache,
     /// The disk usage of each node, by node id.
-    disks: BTreeMap<String, Disks>,
+    disks: BTreeMap<NodeId, Disks>,
     disks_polled_at: Option<Instant>,
 }
 
@@ -152,10 +152,10 @@ fn alertable_issues(state: &ClusterState, facts: &Observations) -> Vec<HealthIss
 
 async fn query_disks(
     host_context: &HostContext,
-    local_id: &str,
+    local_id: &NodeId,
     manager: &Manager,
     state: &ClusterState,
-) -> BTreeMap<String, Disks> {
+) -> BTreeMap<NodeId, Disks> {
     let ready = state.ready_nodes();
     let queries: Vec<_> = ready
         .map(|node| async {
@@ -204,13 +204,16 @@ pub async fn list(manager: &Manager, now: i64) -> Result<AlertStatus, ControlErr
 ///
 /// # Errors
 /// Alerts are off, or the server did not accept the message.
-pub async fn send_test(manager: &Manager, node_id: &str) -> Result<AlertTest, ApiError> {
+pub async fn send_test(manager: &Manager, node_id: &NodeId) -> Result<AlertTest, ApiError> {
     let refused = |status, message| ApiError { status, message };
     let state = manager.state().borrow().clone();
     let off = || refused(409, "alerts are off: skep alert set URL".to_string());
     let webhook = stored_alerts(&state).ok_or_else(off)?.webhook;
     let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
-    let node = state.nodes.get(node_id).map_or(node_id, |node| node_name(node));
+    let node = state
+        .nodes
+        .get(node_id)
+        .map_or(node_id.as_str(), |node| node_name(node));
     let server = host(&webhook.url).unwrap_or_default();
     match io::post(&webhook, &test_message(swarm, node)).await {
         Ok(response) => Ok(AlertTest { server, response }),

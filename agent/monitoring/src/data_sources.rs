@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager};
+use skep_model::NodeId;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::Network;
 use tokio::sync::{Mutex, watch};
@@ -25,7 +26,7 @@ pub struct HostContext {
 /// The data sources that exist only while the node is in a swarm.
 #[derive(Clone)]
 pub struct NodeContext {
-    pub node_id: String,
+    pub node_id: NodeId,
     /// The node's routable address, without a port.
     pub address: String,
     /// The node's address for container traffic. Empty if it equals `address`.

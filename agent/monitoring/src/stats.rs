@@ -81,7 +81,7 @@ pub fn task_pids(context: &NodeContext) -> BTreeMap<String, i64> {
     let running = statuses.iter().filter_map(|(task, status)| {
         let container = status.container.as_ref()?;
         let runs = container.pid > 0 && container.exit_code.is_none();
-        runs.then(|| (task.clone(), container.pid))
+        runs.then(|| (task.to_string(), container.pid))
     });
     running.collect()
 }

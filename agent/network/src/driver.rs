@@ -20,6 +20,7 @@ use skep_common::watch_channel::publish;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP};
 use skep_docker::core::driver_protocol;
 use skep_host::error_format::chain;
+use skep_model::NetworkId;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -97,7 +98,7 @@ struct Shared {
     state: Mutex<State>,
     links: Links,
     locals: watch::Sender<Arc<BTreeMap<String, ConnectedEndpoint>>>,
-    local_networks: watch::Sender<Arc<BTreeMap<String, String>>>,
+    local_networks: watch::Sender<Arc<BTreeMap<String, NetworkId>>>,
     aliases: watch::Sender<Aliases>,
     data_plane: watch::Sender<Option<DataPlaneHandle>>,
     /// The reason why the data plane cannot start for now, if one is known.
@@ -187,7 +188,7 @@ impl Driver {
     }
 
     /// Maps the Engine's id of each local network to the swarm's id of that network.
-    pub fn local_networks(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
+    pub fn local_networks(&self) -> watch::Receiver<Arc<BTreeMap<String, NetworkId>>> {
         self.shared.local_networks.subscribe()
     }
 
@@ -360,12 +361,12 @@ impl Driver {
     pub async fn register_external_network(
         &self,
         engine_id: &str,
-        network_id: &str,
+        network_id: &NetworkId,
     ) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let external = &mut state.records.external_networks;
         if external
-            .insert(engine_id.to_string(), network_id.to_string())
+            .insert(engine_id.to_string(), network_id.clone())
             .is_none()
         {
             state.save()?;
@@ -376,7 +377,7 @@ impl Driver {
 
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
     /// created on this node.
-    pub async fn external_networks(&self) -> BTreeMap<String, String> {
+    pub async fn external_networks(&self) -> BTreeMap<String, NetworkId> {
         self.shared.state.lock().await.records.external_networks.clone()
     }
 
@@ -465,7 +466,7 @@ impl Driver {
         let assignments = plane.desired.borrow().assignments.clone();
         let networks = datapath_tables::networks(&assignments);
         let mut mtu = *plane.mtu.borrow();
-        if let Some(network) = networks.get(plan.network_id.as_str()) {
+        if let Some(network) = networks.get(&plan.network_id) {
             mtu = datapath_tables::container_mtu(network, mtu);
             if network.encrypted {
                 wait_for_tunnel(plane).await?;

@@ -164,7 +164,7 @@ impl ZoneServer {
             .values()
             .filter(|named| !named.is_gateway && !named.labels.is_empty());
         let services = others.map(|named| ExposedService {
-            id: named.service_id.clone(),
+            id: named.service_id.to_string(),
             name: named.names.first().cloned().unwrap_or_default(),
             labels: named.labels.clone(),
             ..ExposedService::default()

@@ -10,7 +10,7 @@ use nix::net::if_::if_nametoindex;
 use skep_common::chain;
 use skep_docker::engine::networks::LocalNetworkError;
 use skep_docker::engine::{DRIVER, EngineError};
-use skep_model::{Assignments, NetworkAssignment};
+use skep_model::{Assignments, NetworkAssignment, NetworkId};
 
 use crate::{Network, NetworkError};
 
@@ -125,7 +125,7 @@ impl Network {
     }
 }
 
-fn is_assigned(assignments: &Assignments, network_id: &str) -> bool {
+fn is_assigned(assignments: &Assignments, network_id: &NetworkId) -> bool {
     assignments.networks.contains_key(network_id)
 }
 
@@ -146,7 +146,7 @@ mod tests {
             ..Default::default()
         };
         app.ipam[0].subnet = "10.0.1.0/24".to_string();
-        (app.network_id, app.vni, app.internal) = ("n1".to_string(), 4097, true);
+        (app.network_id, app.vni, app.internal) = ("n1".into(), 4097, true);
         app.ipam[0].gateway = "10.0.1.1/24".to_string();
         let request = local_network_request(&app);
         let listed = Network {

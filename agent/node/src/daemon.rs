@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_manager::Manager;
+use skep_model::NodeId;
 use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -58,7 +59,7 @@ enum State {
     /// A manager is leaving. The text says what it is waiting for.
     Leaving(String),
     /// The manager's stored state needs the unlock key. Holds the node id.
-    Locked(String),
+    Locked(NodeId),
     /// The membership cannot be resumed. Holds the reason, and the channels of the parts that still run.
     Broken(String, Option<MemberChannels>),
     Member(MemberChannels),
@@ -200,7 +201,9 @@ fn managers(channels: &MemberChannels) -> Vec<(String, String)> {
             .nodes
             .values()
             .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty());
-        return nodes.map(|n| (n.id.clone(), n.manager_address.clone())).collect();
+        return nodes
+            .map(|n| (n.id.to_string(), n.manager_address.clone()))
+            .collect();
     }
     let assignments = channels.desired.borrow().assignments.clone();
     let node_at = |address: &str| {
@@ -209,7 +212,7 @@ fn managers(channels: &MemberChannels) -> Vec<(String, String)> {
             .peers
             .values()
             .find(|peer| peer.underlay == host.trim_matches(['[', ']']));
-        peer.map(|peer| peer.node_id.clone())
+        peer.map(|peer| peer.node_id.to_string())
     };
     let addresses = channels.managers.borrow().addresses.clone();
     addresses

@@ -22,8 +22,8 @@ use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
-use skep_model::TaskState;
 use skep_model::desired_state::DesiredState;
+use skep_model::{TaskId, TaskState};
 use skep_orchestrator::docker_socket::Sockets;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::data_dirs::Store;
@@ -76,7 +76,7 @@ pub struct Setup {
 }
 
 struct ActionResult {
-    task_id: String,
+    task_id: TaskId,
     outcome: Outcome,
 }
 
@@ -85,14 +85,14 @@ struct Reconciler {
     worker: Arc<Worker>,
     inspections: Inspections,
     observed: Observed,
-    backoffs: BTreeMap<String, Backoff>,
+    backoffs: BTreeMap<TaskId, Backoff>,
     started: Instant,
     results: (mpsc::Sender<ActionResult>, mpsc::Receiver<ActionResult>),
     /// The tasks for which files may have been created on this host.
-    tasks_with_files: BTreeSet<String>,
+    tasks_with_files: BTreeSet<TaskId>,
     /// The background scan of the disk for tasks that have files. It may be slow, and at most one runs at a
     /// time.
-    file_scan: JoinSet<Result<BTreeSet<String>, FileError>>,
+    file_scan: JoinSet<Result<BTreeSet<TaskId>, FileError>>,
     /// Whether local networks may have become unused.
     needs_network_cleanup: bool,
 }
@@ -300,7 +300,7 @@ impl Reconciler {
             self.observed.statuses.insert(task_id, status);
             return;
         }
-        let task_id = action.task_id().to_string();
+        let task_id = action.task_id().clone();
         self.observed.busy.insert(task_id.clone());
         if let Action::Create { task_id } = &action {
             self.tasks_with_files.insert(task_id.clone());
@@ -348,7 +348,7 @@ impl Reconciler {
         }
     }
 
-    fn schedule_retry(&mut self, task_id: String, reason: &str) {
+    fn schedule_retry(&mut self, task_id: TaskId, reason: &str) {
         // The first failure is not shown, because it may be transient.
         if self.backoffs.contains_key(&task_id) {
             self.report_start_error(&task_id, reason);
@@ -362,7 +362,7 @@ impl Reconciler {
     }
 
     /// Shows in a task's status why it cannot start, while the node keeps retrying.
-    fn report_start_error(&mut self, task_id: &str, reason: &str) {
+    fn report_start_error(&mut self, task_id: &TaskId, reason: &str) {
         let status = self.observed.statuses.get_mut(task_id);
         let status = status.filter(|s| s.state < TaskState::Running as i32 && s.err != reason);
         let Some(status) = status else { return };
@@ -441,7 +441,7 @@ impl Reconciler {
 
     /// Removes a task's files. If the task's exited container still exists, the files that it mounts from
     /// disk stay. Files that cannot be removed now are found again at the next full listing.
-    fn remove_files(&self, task_id: String) {
+    fn remove_files(&self, task_id: TaskId) {
         let files = self.worker.files.clone();
         let has_container = self.observed.containers.values().any(|c| c.task_id == task_id);
         tokio::task::spawn_blocking(move || {

@@ -15,7 +15,7 @@ use skep_host::docker_socket;
 use skep_host::setting::Setting;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{Managers, NodeDescription};
+use skep_model::{Managers, NodeDescription, NodeId};
 use skep_monitoring::{DataRoot, HostContext};
 use skep_network::{Driver, Network, NetworkCleanup};
 use skep_orchestrator::docker_socket::Sockets;
@@ -101,7 +101,7 @@ impl AgentContext {
 /// membership's tasks must therefore wait with [`MemberChannels::wait_for`].
 #[derive(Clone)]
 pub struct MemberChannels {
-    pub node_id: String,
+    pub node_id: NodeId,
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
@@ -312,7 +312,7 @@ impl MemberChannels {
     /// The channels of the worker `n1`, which has no certificate and knows no manager.
     pub fn for_tests() -> MemberChannels {
         let identity = Identity {
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             cluster_id: "c1".to_string(),
             role: skep_model::Role::Worker,
             raft_id: 0,

@@ -147,7 +147,7 @@ mod tests {
 
     fn set(index: u64) -> DesiredState {
         DesiredState {
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             index,
             ..DesiredState::default()
         }
@@ -168,7 +168,7 @@ mod tests {
         std::fs::create_dir(&state_dir).unwrap();
         storage.check().await;
         assert_eq!(problem(), None);
-        assert_eq!(AssignmentCache::new(&state_dir).load("n1").index, 2);
+        assert_eq!(AssignmentCache::new(&state_dir).load(&"n1".into()).index, 2);
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
             assert!(writes.wait().now_or_never().is_none());
             drop(free);
             writes.wait().await;
-            assert_eq!(AssignmentCache::new(dir.path()).load("n1").index, 1);
+            assert_eq!(AssignmentCache::new(dir.path()).load(&"n1".into()).index, 1);
         });
     }
 }

@@ -73,7 +73,7 @@ pub enum Request {
     /// Starts a job, and returns its id. `kind` is the number of a [`VolumeJobKind`].
     Start {
         kind: i32,
-        node_id: Option<String>,
+        node_id: Option<NodeId>,
         volumes: Vec<String>,
         backup: String,
         backup_at: Timestamp,
@@ -109,7 +109,7 @@ pub enum ProbeResult {
 #[derive(Serialize, Deserialize)]
 pub struct VolumeLocation {
     pub swarm: String,
-    pub node_id: String,
+    pub node_id: NodeId,
     pub node: String,
     /// The volume's id; empty if it has no record.
     pub id: String,
@@ -138,7 +138,11 @@ pub struct JobRow {
 ///
 /// # Errors
 /// Fails if the request is invalid or cannot be carried out. The error's text is meant for users.
-pub async fn handle_request(manager: &Manager, local_node_id: &str, request: Value) -> anyhow::Result<Value> {
+pub async fn handle_request(
+    manager: &Manager,
+    local_node_id: &NodeId,
+    request: Value,
+) -> anyhow::Result<Value> {
     // Discard the parser's error, because it could quote a secret.
     let request =
         serde_json::from_value(request).map_err(|_| anyhow!("the agent does not understand the request"))?;
@@ -216,7 +220,7 @@ pub async fn handle_request(manager: &Manager, local_node_id: &str, request: Val
             recovery_point,
         } => {
             let id = object_id(rand::random());
-            let node_id = node_id.unwrap_or_else(|| local_node_id.to_string());
+            let node_id = node_id.unwrap_or_else(|| local_node_id.clone());
             let job = VolumeJob {
                 id: id.clone(),
                 kind,

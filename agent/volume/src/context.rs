@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
-use skep_model::LocalImage;
 use skep_model::desired_state::{DesiredState, Statuses};
+use skep_model::{LocalImage, NodeId};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
 
@@ -21,7 +21,7 @@ pub trait FetchImage: Send + Sync {
 /// The settings and channels of a node that is in a swarm. The controllers only read the channels.
 #[derive(Clone)]
 pub struct NodeContext {
-    pub node_id: String,
+    pub node_id: NodeId,
     pub cluster_id: String,
     /// The node's routable address, without a port.
     pub address: String,

@@ -16,7 +16,9 @@ use async_trait::async_trait;
 use skep_common::blocking::blocking;
 use skep_host::error_format::chain;
 use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{Assignments, ReportVolumes, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus};
+use skep_model::{
+    Assignments, NodeId, ReportVolumes, TaskId, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus,
+};
 use skep_orchestrator::volume_data::records::disk_state::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
@@ -61,7 +63,7 @@ struct Trigger {
     is_complete: bool,
     volumes: Vec<VolumeAssignment>,
     scan: u64,
-    tasks: Vec<(String, Option<(i32, String)>)>,
+    tasks: Vec<(TaskId, Option<(i32, String)>)>,
 }
 
 impl Trigger {
@@ -70,7 +72,7 @@ impl Trigger {
         let tasks = assignments.tasks.values();
         let tasks =
             tasks.filter(|task| !assignments.volumes.is_empty() && !task.spec.container.mounts.is_empty());
-        let progress = |id: &String| statuses.get(id).map(|status| (status.state, status.err.clone()));
+        let progress = |id: &TaskId| statuses.get(id).map(|status| (status.state, status.err.clone()));
         Trigger {
             is_complete: desired.complete,
             volumes: assignments.volumes.values().cloned().collect(),
@@ -204,7 +206,7 @@ impl Host for Node {
         markers.sort_by_key(|marker| !assignments.volumes.contains_key(&marker.name));
         markers.truncate(MAX_MARKERS);
         Ok(ReportVolumes {
-            node_id: String::new(),
+            node_id: NodeId::new(),
             scan: scan_index(assignments),
             statuses,
             markers,

@@ -253,7 +253,7 @@ pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String
         return Ok(None);
     }
     if let Some(overlay) = find_overlay(&known_networks(api.daemon.as_ref()), reference) {
-        return Ok(Some(overlay.network_id.clone()));
+        return Ok(Some(overlay.network_id.to_string()));
     }
     let membership = api.daemon.membership();
     if !matches!(membership, Membership::Manager(..) | Membership::Worker(_)) {
@@ -266,7 +266,7 @@ pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String
     match membership {
         Membership::Manager(_, manager) => {
             let found = lookup(&manager, |state| name_lookup::network(state, reference)).await;
-            Ok(found.ok().map(|(_, network)| network.id.clone()))
+            Ok(found.ok().map(|(_, network)| network.id.to_string()))
         }
         _ => Ok(Some(reference.to_string())),
     }
@@ -352,7 +352,7 @@ pub fn is_attached(api: &Api, container_id: &str, network_id: &str) -> bool {
 pub async fn detach(api: &Api, container_id: &str, network_id: Option<&str>) {
     for attachment in api.daemon.assignments().attachments.values() {
         let network = &attachment.network.network_id;
-        if attachment.container_id != container_id || network_id.is_some_and(|id| id != network) {
+        if attachment.container_id != container_id || network_id.is_some_and(|id| id != network.as_str()) {
             continue;
         }
         release_attachment(api, &attachment.id).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skep_manager::Manager;
+use skep_model::NodeId;
 use skep_orchestrator::state::ClusterState;
 use tokio_util::sync::CancellationToken;
 
@@ -35,10 +36,10 @@ impl Api {
     }
 
     /// This node's id if the node is a manager. Otherwise empty.
-    pub fn manager_id(&self) -> String {
+    pub fn manager_id(&self) -> NodeId {
         match self.daemon.membership() {
             Membership::Manager(member, _) => member.node_id,
-            _ => String::new(),
+            _ => NodeId::new(),
         }
     }
 }

@@ -14,7 +14,9 @@ use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NodeUsageStats};
+use skep_model::{
+    Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NetworkId, NodeId, NodeUsageStats,
+};
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::net::TcpStream;
@@ -35,7 +37,7 @@ pub enum Membership {
     },
     /// This manager's stored data is locked, and needs the unlock key.
     Locked {
-        node_id: String,
+        node_id: NodeId,
     },
     Worker(Member),
     Manager(Member, Arc<Manager>),
@@ -44,7 +46,7 @@ pub enum Membership {
 /// This node's identity in the swarm.
 #[derive(Clone, Debug)]
 pub struct Member {
-    pub node_id: String,
+    pub node_id: NodeId,
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
@@ -150,7 +152,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
         BTreeMap::new()
     }
     /// Maps the Engine id of each local network to its swarm network id.
-    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>>;
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, NetworkId>>;
     /// Reserves an address on an attachable network (id or name) for a container about to be created, and
     /// ensures that the local network exists. `requested` holds static addresses, or is empty.
     async fn attach(

@@ -19,8 +19,8 @@ use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use skep_common::chain;
 use skep_manager::{Leader, Manager};
-use skep_model::NodeUsageStats;
 use skep_model::api::ingress::IngressStatus;
+use skep_model::{NodeId, NodeUsageStats};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -133,7 +133,7 @@ async fn publish_snapshots(
             leader: leader
                 .borrow_and_update()
                 .as_ref()
-                .map(|leader: &Leader| leader.node_id.clone()),
+                .map(|leader: &Leader| leader.node_id.to_string()),
             status: status.borrow_and_update().clone().unwrap_or_default(),
         };
         let previous = before
@@ -188,7 +188,7 @@ fn active_nodes(ingress: &IngressStatus) -> BTreeMap<String, String> {
 }
 
 async fn publish_load(api: &Api, updates: &Sender) {
-    let mut before: Option<Arc<BTreeMap<String, NodeUsageStats>>> = None;
+    let mut before: Option<Arc<BTreeMap<NodeId, NodeUsageStats>>> = None;
     let mut published = Latest::default();
     loop {
         match resource_usage::fetch_all(api).await {

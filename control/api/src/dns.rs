@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use skep_model::Node;
 use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
+use skep_model::{Node, NodeId};
 use skep_orchestrator::network::dns_zones::{
     LABEL, ZoneServerStatus, add_zone, parse, port_conflict_for_zone, remove_zone, zones,
 };
@@ -116,7 +116,7 @@ async fn query_all_nodes<'a>(
     results
 }
 
-async fn query_node(api: &Api, node_id: &str) -> Result<ZoneServerStatus, String> {
+async fn query_node(api: &Api, node_id: &NodeId) -> Result<ZoneServerStatus, String> {
     if api.manager_id() == node_id {
         let status = api.daemon.dns_status().await;
         return status.ok_or_else(|| "its network is not up".to_string());

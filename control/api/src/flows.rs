@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{Response, StatusCode};
 use skep_common::chain;
-use skep_model::Flow;
+use skep_model::{Flow, NodeId};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -118,7 +118,7 @@ fn send_or_drop(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
 
 /// Reads the flows of every ready node, until the reader disconnects.
 async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
-    let mut readers: BTreeMap<String, (Instant, AbortOnDropHandle<()>)> = BTreeMap::new();
+    let mut readers: BTreeMap<NodeId, (Instant, AbortOnDropHandle<()>)> = BTreeMap::new();
     loop {
         let ready = ready_nodes(&api);
         readers.retain(|node, (began, reader)| {
@@ -139,7 +139,7 @@ async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
 }
 
 /// The ids of the ready nodes. Empty if this node is no longer a manager.
-fn ready_nodes(api: &Api) -> Vec<String> {
+fn ready_nodes(api: &Api) -> Vec<NodeId> {
     let Ok(manager) = require_manager(api.daemon.membership()) else {
         return Vec::new();
     };
@@ -148,7 +148,7 @@ fn ready_nodes(api: &Api) -> Vec<String> {
     ready.map(|node| node.id.clone()).collect()
 }
 
-async fn read_node(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
+async fn read_node(api: Arc<Api>, node_id: NodeId, sender: mpsc::Sender<Bytes>) {
     let ended = if api.manager_id() == node_id {
         match api.daemon.flows().await {
             Ok(flows) => return forward_local(flows, sender).await,
@@ -158,11 +158,15 @@ async fn read_node(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) 
         read_remote(&api, &node_id, &sender).await
     };
     if let Err(error) = ended {
-        tracing::debug!(error = %chain(&error), node_id, "cannot read the flows of a node");
+        tracing::debug!(
+            error = %chain(&error),
+            node_id = node_id.as_str(),
+            "cannot read the flows of a node"
+        );
     }
 }
 
-async fn read_remote(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
+async fn read_remote(api: &Api, node_id: &NodeId, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
     let mut body = remote_containers::get(api, node_id, "/skep/flow")
         .await?
         .into_body();

@@ -14,7 +14,7 @@ use hyper::header::HOST;
 use hyper::{Request, Response, StatusCode};
 use skep_manager::Manager;
 use skep_model::api::images::ImageStatus;
-use skep_model::{LocalImage, Service, ServiceSpec};
+use skep_model::{LocalImage, NodeId, Service, ServiceSpec};
 use skep_orchestrator::local_image::{self, LABEL};
 use tokio::time::timeout;
 
@@ -179,11 +179,11 @@ async fn distribute(
     let state = manager.state().borrow().clone();
     let mut targets = replaced.map_or_else(Vec::new, |service| {
         let nodes = local_image::running_nodes(&state, &service.id, spec, image);
-        nodes.into_iter().map(str::to_string).collect()
+        nodes.into_iter().cloned().collect()
     });
     targets.retain(|id| *id != own_id);
     let reference = image.reference.clone();
-    let copy_to = |node_id: String| {
+    let copy_to = |node_id: NodeId| {
         let node = state.name_of_node(&node_id).to_string();
         let reference = &reference;
         async move {
@@ -212,10 +212,10 @@ async fn distribute(
     standbys.truncate(MAX_STANDBY_ATTEMPTS);
     let mut result = Ok(());
     for node_id in standbys {
-        result = copy_to(node_id.to_string()).await;
+        result = copy_to(node_id.clone()).await;
         match &result {
             Ok(()) => {
-                image.nodes.push(node_id.to_string());
+                image.nodes.push(node_id.clone());
                 break;
             }
             Err(error) => tracing::warn!(error = error.message, "no second copy of an image"),
@@ -228,7 +228,7 @@ async fn distribute(
 async fn copy(
     api: &Api,
     manager: &Manager,
-    node_id: &str,
+    node_id: &NodeId,
     reference: &str,
     tag: &str,
 ) -> Result<(), ApiError> {
@@ -240,7 +240,7 @@ async fn copy(
         return Ok(());
     }
     let stream = connect().await?;
-    tracing::info!(reference, node_id, "copying an image");
+    tracing::info!(reference, node_id = node_id.as_str(), "copying an image");
     ImageStore::from(&api.engine).push(stream, reference).await
 }
 

@@ -16,7 +16,8 @@ use skep_common::chain;
 use skep_manager::Manager;
 use skep_model::id::object_id;
 use skep_model::{
-    Change, Code, CreateNetwork, NetworkAssignment, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
+    Change, Code, CreateNetwork, NetworkAssignment, NetworkId, NetworkSpec, OVERLAY, RemoveNetwork,
+    predefined_name,
 };
 use skep_orchestrator::labels::Scope;
 
@@ -142,7 +143,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
     let id = object_id(rand::random());
     manager
         .propose(Change::CreateNetwork(CreateNetwork {
-            id: id.clone(),
+            id: id.clone().into(),
             spec: request,
         }))
         .await?;
@@ -213,7 +214,7 @@ async fn exists_in_engine(api: &Api, name: &str) -> bool {
 }
 
 async fn remove(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
-    if let Some(name) = predefined_name(reference) {
+    if let Some(name) = predefined_name(&reference.into()) {
         let message =
             format!("network {reference} ({name}) is a swarm predefined network and cannot be removed");
         return Err(rpc_error(Code::FailedPrecondition, &message));
@@ -233,9 +234,9 @@ async fn remove(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
     response
 }
 
-async fn remove_overlay(api: &Api, id: &str) -> ApiResult {
+async fn remove_overlay(api: &Api, id: &NetworkId) -> ApiResult {
     require_manager(api.daemon.membership())?
-        .propose(Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
+        .propose(Change::RemoveNetwork(RemoveNetwork { id: id.clone() }))
         .await?;
     empty(StatusCode::NO_CONTENT)
 }

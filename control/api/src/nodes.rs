@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::USER_AGENT;
 use hyper::{HeaderMap, StatusCode};
 use skep_manager::Manager;
-use skep_model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, StringEnum, UpdateNode};
+use skep_model::{Change, Node, NodeId, NodeSpec, NodeState, RemoveNode, Role, StringEnum, UpdateNode};
 use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::state::ClusterState;
@@ -149,14 +149,14 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
 }
 
 /// Waits until a node that was just demoted has left Raft, so that it can be promoted again.
-async fn wait_for_demotion(manager: &Manager, node_id: &str) {
+async fn wait_for_demotion(manager: &Manager, node_id: &NodeId) {
     let mut state = manager.state();
     let is_done = |state: &Arc<ClusterState>| state.nodes.get(node_id).is_none_or(|node| node.raft_id == 0);
     if tokio::time::timeout(DEMOTION_TIMEOUT, state.wait_for(is_done))
         .await
         .is_err()
     {
-        tracing::debug!(node_id, "the node is still being demoted");
+        tracing::debug!(node_id = node_id.as_str(), "the node is still being demoted");
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 use skep_manager::Manager;
-use skep_model::NetworkAssignment;
+use skep_model::{NetworkAssignment, NetworkId};
 use skep_orchestrator::assign::network_assignment;
 use skep_orchestrator::state::ClusterState;
 
@@ -22,7 +22,7 @@ pub(super) const NO_SWARM_MESSAGE: &str = "cannot create a swarm scoped network 
 /// Returns the overlays that this node knows, and their local networks. A manager knows all overlays of the
 /// swarm. A worker knows only those that it hosts.
 pub fn known_networks(daemon: &dyn NodeDaemon) -> LocalNetworks {
-    let overlays: BTreeMap<String, NetworkAssignment> = match daemon.membership() {
+    let overlays: BTreeMap<NetworkId, NetworkAssignment> = match daemon.membership() {
         Membership::Manager(_, manager) => {
             let state = manager.state().borrow().clone();
             let overlays = state
@@ -81,10 +81,10 @@ pub(super) fn used_networks(api: &Api) -> Box<dyn Fn(&str) -> bool + Send + Sync
         return Box::new(|_| true);
     };
     let state = manager.state().borrow().clone();
-    Box::new(move |id| is_used(&state, id))
+    Box::new(move |id| is_used(&state, &id.into()))
 }
 
-fn is_used(state: &ClusterState, id: &str) -> bool {
+fn is_used(state: &ClusterState, id: &NetworkId) -> bool {
     let uses_network = |service: &skep_model::ServiceSpec| {
         let mut all = service.task.networks.iter().chain(&service.networks);
         all.any(|network| network.target == id)

@@ -21,7 +21,7 @@ use serde_json::Value;
 use skep_common::chain;
 use skep_common::http::{open, send_request};
 use skep_manager::{Manager, TunnelRequest};
-use skep_model::Task;
+use skep_model::{NodeId, Task};
 use skep_orchestrator::state::{ClusterState, node_name, task_name};
 use tokio::net::unix::UCred;
 
@@ -237,25 +237,25 @@ fn publish_access_event(
 
 /// Sends a GET request to another node. `path` must be one that [`remote_containers::is_node_request`]
 /// allows. The body may be an endless stream.
-pub async fn get(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
+pub async fn get(api: &Api, node_id: &NodeId, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }
 
 /// Like [`get`], for callers without an `Api`.
 pub async fn get_via_manager(
     manager: &Manager,
-    node_id: &str,
+    node_id: &NodeId,
     path: &str,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
     get_on_connection(&mut connect(manager, node_id).await?, node_id, path).await
 }
 
-fn bad_gateway(node_id: &str, reason: impl std::fmt::Display) -> ApiError {
+fn bad_gateway(node_id: &NodeId, reason: impl std::fmt::Display) -> ApiError {
     api_error(StatusCode::BAD_GATEWAY, format!("node {node_id}: {reason}"))
 }
 
 /// Opens a connection for [`send_node_request`]. It can be reused for sequential requests.
-pub async fn connect(manager: &Manager, node_id: &str) -> Result<SendRequest<Body>, ApiError> {
+pub async fn connect(manager: &Manager, node_id: &NodeId) -> Result<SendRequest<Body>, ApiError> {
     let stream = manager.open_tunnel(node_id, "", None).await?;
     let stream = stream.ok_or_else(|| bad_gateway(node_id, "it is not available"))?;
     open(stream).await.map_err(|error| bad_gateway(node_id, error))
@@ -264,7 +264,7 @@ pub async fn connect(manager: &Manager, node_id: &str) -> Result<SendRequest<Bod
 /// Like [`get`], on an existing connection.
 pub async fn get_on_connection(
     connection: &mut SendRequest<Body>,
-    node_id: &str,
+    node_id: &NodeId,
     path: &str,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
     let response = send_node_request(connection, node_id, Method::GET, path).await?;
@@ -277,7 +277,7 @@ pub async fn get_on_connection(
 /// Sends another node a request that is not about a container.
 pub async fn send_node_request(
     connection: &mut SendRequest<Body>,
-    node_id: &str,
+    node_id: &NodeId,
     method: Method,
     path: &str,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
@@ -332,7 +332,7 @@ pub(super) fn local_node_name(api: &Api, manager: &Manager) -> String {
     };
     let state = manager.state().borrow().clone();
     let local_node = state.nodes.get(&member.node_id);
-    local_node.map_or(member.node_id, |node| node_name(node).to_string())
+    local_node.map_or(member.node_id.into(), |node| node_name(node).to_string())
 }
 
 /// The command line of an exec request. Validation is left to the other node.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http1::SendRequest;
 use skep_manager::Manager;
-use skep_model::NodeUsageStats;
+use skep_model::{NodeId, NodeUsageStats};
 use tokio::time::{Instant, timeout};
 
 use crate::Api;
@@ -55,7 +55,7 @@ pub async fn fetch_all(api: &Api) -> Result<UsageByNode, ApiError> {
     Ok(all)
 }
 
-async fn fetch_node(api: &Api, node_id: &str) -> Option<NodeUsageStats> {
+async fn fetch_node(api: &Api, node_id: &NodeId) -> Option<NodeUsageStats> {
     if api.manager_id() == node_id {
         return api.daemon.measure().await;
     }
@@ -70,14 +70,18 @@ async fn fetch_node(api: &Api, node_id: &str) -> Option<NodeUsageStats> {
     .ok()
 }
 
-fn log_failure(node_id: &str, error: &ApiError) {
+fn log_failure(node_id: &NodeId, error: &ApiError) {
     let error = &error.message;
-    tracing::debug!(error, node_id, "a node did not report its resource usage");
+    tracing::debug!(
+        error,
+        node_id = node_id.as_str(),
+        "a node did not report its resource usage"
+    );
 }
 
 /// Fetches another node's resource usage, for callers without an `Api`. Returns `None` if the node did not
 /// respond.
-pub async fn fetch_node_usage(manager: &Manager, node_id: &str) -> Option<NodeUsageStats> {
+pub async fn fetch_node_usage(manager: &Manager, node_id: &NodeId) -> Option<NodeUsageStats> {
     let reply = async {
         let response = get_via_manager(manager, node_id, ENDPOINT).await?;
         parse_json(&read_from_node(response.into_body(), ENDPOINT).await?)
@@ -88,7 +92,7 @@ pub async fn fetch_node_usage(manager: &Manager, node_id: &str) -> Option<NodeUs
 
 async fn fetch_remote(
     api: &Api,
-    node_id: &str,
+    node_id: &NodeId,
     idle: Option<SendRequest<Body>>,
 ) -> Result<NodeUsageStats, ApiError> {
     let mut connection = match idle {

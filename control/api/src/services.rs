@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use skep_manager::Manager;
 use skep_model::id::object_id;
-use skep_model::{Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
+use skep_model::{Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService};
 use skep_orchestrator::network::{allow_list, dns_zones};
 use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
@@ -118,7 +118,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
         response["Warnings"] = json!(warnings);
     }
     manager
-        .propose(Change::CreateService(CreateService { id, spec }))
+        .propose(Change::CreateService(CreateService { id: id.into(), spec }))
         .await?;
     json_response(StatusCode::CREATED, &response)
 }
@@ -242,7 +242,7 @@ async fn resolve_predefined_network(
     api: &Api,
     reference: &str,
     unknown: ApiError,
-) -> Result<String, ApiError> {
+) -> Result<NetworkId, ApiError> {
     let Ok((StatusCode::OK, network)) = api.engine.inspect_network(reference).await else {
         return Err(unknown);
     };

@@ -94,14 +94,14 @@ pub async fn check(api: &Api, body: Incoming) -> ApiResult {
             title,
             checked.and(apply(
                 &mut state,
-                Change::CreateNetwork(CreateNetwork { id, spec }),
+                Change::CreateNetwork(CreateNetwork { id: id.into(), spec }),
             )),
         );
     }
     for id in request.removed {
         record(
             format!("service {id}"),
-            apply(&mut state, Change::RemoveService(RemoveService { id })),
+            apply(&mut state, Change::RemoveService(RemoveService { id: id.into() })),
         );
     }
     for spec in request.services {
@@ -160,7 +160,7 @@ fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> 
             rollback: false,
         }),
         None => Change::CreateService(CreateService {
-            id: object_id(rand::random()),
+            id: object_id(rand::random()).into(),
             spec,
         }),
     };

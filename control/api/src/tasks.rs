@@ -53,12 +53,11 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
         _ => state.tasks.values().collect(),
     };
     let tasks = candidates.into_iter().filter(|task| {
-        let among = |ids: &[String], id: &String| ids.is_empty() || ids.contains(id);
         filters.matches_prefix("id", &task.id)
             && filters.matches_prefix("name", &task_name(task))
             && filters.matches_labels("label", &task.service.labels)
-            && among(&services, &task.service_id)
-            && among(&nodes, &task.node_id)
+            && (services.is_empty() || services.contains(&task.service_id))
+            && (nodes.is_empty() || nodes.contains(&task.node_id))
             && filters.matches_any("desired-state", |value| {
                 value.eq_ignore_ascii_case(task.desired_state().as_str())
             })

@@ -37,7 +37,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn is_leading(&self) -> watch::Receiver<bool>;
     /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if
     /// this manager is not the leader.
-    fn applied_indexes(&self) -> BTreeMap<String, u64>;
+    fn applied_indexes(&self) -> BTreeMap<NodeId, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
     /// Like [`Self::propose`], but for a decision that this manager made as the leader. Fails with
@@ -48,13 +48,13 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// Streams the log of a container on another node, as the Engine sends it. `query` is the query string
     /// for `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the
     /// receiver also stops the stream on the node.
-    async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
+    async fn node_log(&self, node_id: &NodeId, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
     /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node
     /// itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the
     /// node is not available.
     async fn open_tunnel(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError>;
@@ -112,7 +112,7 @@ impl ManagerApi for LocalManager {
         self.is_leading.clone()
     }
 
-    fn applied_indexes(&self) -> BTreeMap<String, u64> {
+    fn applied_indexes(&self) -> BTreeMap<NodeId, u64> {
         self.dispatcher.applied_indexes()
     }
 
@@ -128,13 +128,13 @@ impl ManagerApi for LocalManager {
         self.proposer.barrier().await
     }
 
-    async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError> {
+    async fn node_log(&self, node_id: &NodeId, container_id: &str, query: &str) -> Result<NodeLog, LogError> {
         self.node_requests.node_log(node_id, container_id, query).await
     }
 
     async fn open_tunnel(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError> {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_model::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -58,7 +59,7 @@ impl NodeRequests {
     /// See [`crate::manager::ManagerApi::node_log`].
     pub async fn node_log(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         container_id: &str,
         query: &str,
     ) -> Result<NodeLog, LogError> {
@@ -92,7 +93,7 @@ impl NodeRequests {
     /// See [`crate::manager::ManagerApi::open_tunnel`].
     pub async fn open_container_tunnel(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError> {
@@ -108,7 +109,7 @@ impl NodeRequests {
     /// `None` if the node is not available.
     pub async fn open(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         template: TunnelRequest,
     ) -> Result<Option<ByteStream>, ControlError> {
         let pending = self.tunnels.register(node_id);

@@ -27,6 +27,7 @@ use crate::manager_roster::ManagerId;
 use crate::network::IpamConfig;
 use crate::policy::{EGRESS_LABEL, WorkloadAssignment};
 use crate::time::{Nanos, Timestamp};
+use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many
 /// entries, and a node's complete set of assignments.
@@ -44,6 +45,7 @@ pub struct CommitProof {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct SwarmAssignment {
     #[prost(string, tag = "1")]
     pub cluster_id: String,
@@ -52,12 +54,12 @@ pub struct SwarmAssignment {
     pub probe_key: Vec<u8>,
     #[prost(uint32, tag = "3")]
     pub data_path_port: u32,
-    #[prost(string, tag = "4")]
-    pub self_node_id: String,
+    #[prost(message, required, tag = "4")]
+    pub self_node_id: NodeId,
     #[prost(uint32, tag = "5")]
     pub self_index: u32,
-    #[prost(string, tag = "6")]
-    pub ingress_network_id: String,
+    #[prost(message, required, tag = "6")]
+    pub ingress_network_id: NetworkId,
     /// The `host:port` of every manager, so that the node can fail over to another manager.
     #[prost(string, repeated, tag = "7")]
     pub managers: Vec<String>,
@@ -110,9 +112,10 @@ pub struct MetricsAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct PeerAssignment {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     #[prost(uint32, tag = "2")]
     pub index: u32,
     #[prost(string, tag = "3")]
@@ -155,9 +158,10 @@ impl PeerAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct PublishedServiceAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     #[prost(message, repeated, tag = "2")]
     pub ports: Vec<PortConfig>,
     #[prost(message, required, tag = "3")]
@@ -239,9 +243,10 @@ pub struct FloatingIpAssignment {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct PublishedTask {
-    #[prost(string, tag = "1")]
-    pub task_id: String,
+    #[prost(message, required, tag = "1")]
+    pub task_id: TaskId,
     /// The task's addresses in the ingress network, one for each address family.
     #[prost(message, repeated, tag = "2")]
     pub addresses: Vec<Address>,
@@ -253,9 +258,10 @@ pub struct PublishedTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct NetworkAssignment {
-    #[prost(string, tag = "1")]
-    pub network_id: String,
+    #[prost(message, required, tag = "1")]
+    pub network_id: NetworkId,
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(uint32, tag = "3")]
@@ -327,11 +333,12 @@ impl NetworkAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ServiceAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
-    #[prost(string, tag = "2")]
-    pub network_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
+    #[prost(message, required, tag = "2")]
+    pub network_id: NetworkId,
     #[prost(string, tag = "3")]
     pub name: String,
     /// The virtual IPs, one for each address family. Empty in dnsrr mode.
@@ -345,15 +352,16 @@ pub struct ServiceAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct EndpointAssignment {
     /// The id of the task or attachment.
     #[prost(string, tag = "1")]
     pub id: String,
-    #[prost(string, tag = "2")]
-    pub network_id: String,
+    #[prost(message, required, tag = "2")]
+    pub network_id: NetworkId,
     /// The id of the task's service. Empty for an attachment.
-    #[prost(string, tag = "3")]
-    pub service_id: String,
+    #[prost(message, required, tag = "3")]
+    pub service_id: ServiceId,
     /// The endpoint's addresses, one for each address family.
     #[prost(message, repeated, tag = "4")]
     pub addresses: Vec<Address>,
@@ -379,11 +387,12 @@ pub struct EndpointAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct TaskAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(string, tag = "2")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
+    #[prost(message, required, tag = "2")]
+    pub service_id: ServiceId,
     #[prost(message, required, tag = "3")]
     pub service: Shared<Annotations>,
     #[prost(uint64, tag = "4")]
@@ -447,9 +456,10 @@ pub struct AttachmentAssignment {
 
 /// The gateway's own service, whose labels are the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct GatewayAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
     /// What each host name in the gateway's labels resolves to. See [`ExposedServiceAssignment::hosts`].
@@ -459,9 +469,10 @@ pub struct GatewayAssignment {
 
 /// A service with labels for the gateway.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ExposedServiceAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     #[prost(string, tag = "2")]
     pub name: String,
     /// The service's labels that the gateway reads.
@@ -469,8 +480,8 @@ pub struct ExposedServiceAssignment {
     pub labels: Labels,
     /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no
     /// overlay network.
-    #[prost(string, tag = "4")]
-    pub network_id: String,
+    #[prost(message, required, tag = "4")]
+    pub network_id: NetworkId,
     /// The name of the service's stack. Empty if the service is not part of a stack.
     #[prost(string, tag = "5")]
     pub stack: String,
@@ -491,10 +502,11 @@ pub struct ExposedServiceAssignment {
 
 /// The services or containers that a host name in a label resolves to.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct HostResolution {
     /// The network on which the gateway reaches the services or containers with this name.
-    #[prost(string, tag = "1")]
-    pub network_id: String,
+    #[prost(message, required, tag = "1")]
+    pub network_id: NetworkId,
     /// The ids of the services or attachments with this name.
     #[prost(string, repeated, tag = "2")]
     pub ids: Vec<String>,
@@ -519,9 +531,10 @@ pub struct HostNetworkBackends {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct HostTask {
-    #[prost(string, tag = "1")]
-    pub task_id: String,
+    #[prost(message, required, tag = "1")]
+    pub task_id: TaskId,
     #[prost(uint32, tag = "2")]
     pub node_index: u32,
     /// The address of the task's node.
@@ -576,9 +589,10 @@ pub struct ZoneAssignment {
 /// What a node needs to serve a service's records in the DNS zones, in addition to the service's
 /// [`PublishedServiceAssignment`].
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ServiceDnsAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     /// The service's names in each zone.
     #[prost(string, repeated, tag = "2")]
     pub names: Vec<String>,
@@ -597,9 +611,10 @@ pub struct ServiceDnsAssignment {
 
 /// A task that has ended and is still in the swarm's history. The node keeps the task's container and log.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct EndedTaskAssignment {
-    #[prost(string, tag = "1")]
-    pub task_id: String,
+    #[prost(message, required, tag = "1")]
+    pub task_id: TaskId,
 }
 
 impl TaskAssignment {
@@ -620,7 +635,7 @@ impl TaskAssignment {
         self.spec.container.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }
 
-    pub fn network_ids(&self) -> BTreeSet<String> {
+    pub fn network_ids(&self) -> BTreeSet<NetworkId> {
         let networks = self.networks.iter();
         networks.map(|network| network.network_id.clone()).collect()
     }
@@ -633,7 +648,7 @@ impl TaskAssignment {
 
     /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go,
     /// api/naming/naming.go).
-    pub fn slot_or_node_id(&self, node_id: &str) -> String {
+    pub fn slot_or_node_id(&self, node_id: &NodeId) -> String {
         match self.slot {
             0 => node_id.to_string(),
             slot => slot.to_string(),
@@ -641,7 +656,7 @@ impl TaskAssignment {
     }
 
     /// The name that Swarm gives to the task's container.
-    pub fn name(&self, node_id: &str) -> String {
+    pub fn name(&self, node_id: &NodeId) -> String {
         format!(
             "{}.{}.{}",
             self.service.name,

@@ -25,6 +25,7 @@ use crate::network::NetworkSpec;
 use crate::policy::IsolateNetwork;
 use crate::time::Timestamp;
 use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
+use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
 /// One command in the Raft log. Tag 1000 is reserved for log entries with several commands
 /// (`control/manager/src/raft/batch.rs`).
@@ -164,6 +165,7 @@ pub enum Change {
 /// The first command in a swarm's Raft log. Creates the swarm's record, the first node and the ingress
 /// network.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct InitCluster {
     /// The swarm's record. `apply` fills in `meta`.
     #[prost(message, required, tag = "1")]
@@ -171,8 +173,8 @@ pub struct InitCluster {
     /// The first node. `apply` fills in `meta`, `index` and `raft_id`.
     #[prost(message, required, tag = "2")]
     pub node: Node,
-    #[prost(string, tag = "3")]
-    pub ingress_network_id: String,
+    #[prost(message, required, tag = "3")]
+    pub ingress_network_id: NetworkId,
     /// The subnet of the ingress network, `10.255.0.0/16` by default.
     #[prost(string, tag = "4")]
     pub ingress_subnet: String,
@@ -202,9 +204,10 @@ pub struct UpdateCluster {
 
 /// Makes one manager the only manager. All other managers become workers.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ForceNewCluster {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     /// The manager's `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
@@ -240,9 +243,10 @@ pub struct CreateNode {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct UpdateNode {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NodeId,
     #[prost(uint64, tag = "2")]
     pub version: u64,
     #[prost(message, required, tag = "3")]
@@ -252,9 +256,10 @@ pub struct UpdateNode {
 /// Updates a node with what the leader observed or the node reported. Absent fields stay unchanged. The
 /// node's version increases only if a value changes.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportNode {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NodeId,
     #[prost(enumeration = "NodeState", optional, tag = "2")]
     pub state: Option<i32>,
     #[prost(string, optional, tag = "3")]
@@ -306,17 +311,19 @@ pub struct RenewedKeys {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemoveNode {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NodeId,
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreateService {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ServiceId,
     #[prost(message, required, tag = "2")]
     pub spec: ServiceSpec,
 }
@@ -337,9 +344,10 @@ pub struct ImportService {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct UpdateService {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ServiceId,
     #[prost(uint64, tag = "2")]
     pub version: u64,
     #[prost(message, required, tag = "3")]
@@ -350,23 +358,26 @@ pub struct UpdateService {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemoveService {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ServiceId,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreateNetwork {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NetworkId,
     #[prost(message, required, tag = "2")]
     pub spec: NetworkSpec,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemoveNetwork {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NetworkId,
 }
 
 /// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the
@@ -384,6 +395,7 @@ pub struct TaskStep {
 }
 
 #[derive(Clone, PartialEq, Oneof)]
+#[prost(prost_path = "crate::wire")]
 pub enum TaskAction {
     /// Creates a task. `apply` allocates its addresses. If a network is full, the task stays NEW and shows
     /// the reason.
@@ -397,18 +409,18 @@ pub enum TaskAction {
     #[prost(message, tag = "4")]
     Explain(ExplainTask),
     #[prost(string, tag = "5")]
-    Delete(String),
+    Delete(TaskId),
     #[prost(message, tag = "6")]
     UpdateStatus(SetUpdateStatus),
     /// Tries again to allocate addresses for a task that got none when it was created.
     #[prost(string, tag = "7")]
-    Allocate(String),
+    Allocate(TaskId),
     /// Marks a task as orphaned because its node has been down too long.
     #[prost(string, tag = "8")]
-    Orphan(String),
+    Orphan(TaskId),
     /// Rejects a task whose node no longer meets its constraints or lacks its resources.
     #[prost(string, tag = "9")]
-    Evict(String),
+    Evict(TaskId),
     #[prost(message, tag = "10")]
     Connect(ConnectTask),
     #[prost(message, tag = "11")]
@@ -422,11 +434,12 @@ pub enum TaskAction {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreateTask {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(string, tag = "2")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
+    #[prost(message, required, tag = "2")]
+    pub service_id: ServiceId,
     #[prost(uint64, tag = "3")]
     pub slot: u64,
     #[prost(enumeration = "TaskState", tag = "4")]
@@ -441,8 +454,8 @@ pub struct CreateTask {
     #[prost(bool, tag = "7")]
     pub start_first: bool,
     /// The task's node, for a service that has one task on each node. Such a task has no slot.
-    #[prost(string, tag = "8")]
-    pub node_id: String,
+    #[prost(message, required, tag = "8")]
+    pub node_id: NodeId,
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub is_rebalance: bool,
@@ -453,47 +466,52 @@ pub struct CreateTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct AssignTask {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     /// The node's generic resources that are assigned to the task.
     #[prost(message, repeated, tag = "3")]
     pub generic: Vec<GenericResource>,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct SetDesiredState {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
     #[prost(enumeration = "TaskState", tag = "2")]
     pub desired_state: i32,
 }
 
 /// Connects a running gateway task to some networks, and disconnects it from others.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ConnectTask {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(string, repeated, tag = "2")]
-    pub joined: Vec<String>,
-    #[prost(string, repeated, tag = "3")]
-    pub left: Vec<String>,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
+    #[prost(message, repeated, tag = "2")]
+    pub joined: Vec<NetworkId>,
+    #[prost(message, repeated, tag = "3")]
+    pub left: Vec<NetworkId>,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ExplainTask {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
     #[prost(string, tag = "2")]
     pub err: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct SetUpdateStatus {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     #[prost(message, optional, tag = "2")]
     pub status: Option<UpdateStatus>,
     /// The service version that this step was planned for. The step is skipped if the version has changed. 0
@@ -509,18 +527,20 @@ pub struct SetUpdateStatus {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportTasks {
     /// The reporting node. Reports about tasks of other nodes are ignored.
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     #[prost(message, repeated, tag = "2")]
     pub reports: Vec<TaskReport>,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct TaskReport {
-    #[prost(string, tag = "1")]
-    pub task_id: String,
+    #[prost(message, required, tag = "1")]
+    pub task_id: TaskId,
     #[prost(message, required, tag = "2")]
     pub status: TaskStatus,
 }
@@ -528,11 +548,12 @@ pub struct TaskReport {
 /// Attaches a plain container to a network. `apply` allocates the address, and returns it in
 /// [`Applied::address`].
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreateAttachment {
     #[prost(string, tag = "1")]
     pub id: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     /// The network's id or name.
     #[prost(string, tag = "3")]
     pub network: String,
@@ -554,11 +575,12 @@ pub struct CreateAttachment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct UpdateAttachment {
     #[prost(string, tag = "1")]
     pub id: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     #[prost(string, optional, tag = "3")]
     pub container_id: Option<String>,
     #[prost(bool, tag = "4")]

@@ -4,6 +4,7 @@
 
 use prost::{Enumeration, Message};
 
+use crate::ServiceId;
 use crate::json::StringEnum;
 use crate::time::Timestamp;
 
@@ -82,9 +83,10 @@ impl StringEnum for RunState {
 
 /// Starts a run, records that a scheduled time has no run, or records how a run ended.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RunService {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     /// The run's new state. RUNNING starts a run.
     #[prost(enumeration = "RunState", tag = "2")]
     pub state: i32,

@@ -5,19 +5,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::TaskStatus;
 use crate::{
     Assignments, AssignmentsKind, AssignmentsMessage, LogPosition, Managers, Roster, TaskAssignment,
 };
+use crate::{NodeId, TaskId, TaskStatus};
 
 /// The statuses that this node reports for its tasks, by task id.
-pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
+pub type Statuses = Arc<BTreeMap<TaskId, TaskStatus>>;
 
 /// This node's assignments at one Raft index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DesiredState {
     /// This node's id; empty while it is in no swarm.
-    pub node_id: String,
+    pub node_id: NodeId,
     pub assignments: Arc<Assignments>,
     /// The Raft index of the assignments, or 0 if none have arrived yet.
     pub index: u64,
@@ -69,7 +69,7 @@ impl DesiredState {
     }
 
     /// One of this node's tasks.
-    pub fn task(&self, id: &str) -> Option<&TaskAssignment> {
+    pub fn task(&self, id: &TaskId) -> Option<&TaskAssignment> {
         self.assignments.tasks.get(id)
     }
 
@@ -94,7 +94,7 @@ impl DesiredState {
     }
 
     /// Returns the underlay address at which the data plane reaches a node.
-    pub fn underlay_of(&self, node_id: &str) -> Option<&str> {
+    pub fn underlay_of(&self, node_id: &NodeId) -> Option<&str> {
         self.assignments
             .peers
             .get(node_id)
@@ -126,7 +126,7 @@ mod tests {
     fn items(names: &[u8]) -> Assignments {
         let item = |n: &u8| {
             Assignments::single(NetworkAssignment {
-                network_id: format!("n{}", n % 8),
+                network_id: format!("n{}", n % 8).into(),
                 vni: u32::from(*n),
                 ..NetworkAssignment::default()
             })

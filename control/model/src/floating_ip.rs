@@ -6,6 +6,7 @@
 
 use prost::Message;
 
+use crate::NodeId;
 use crate::object::Meta;
 
 /// The user's settings for a floating IP.
@@ -85,9 +86,10 @@ pub struct IngressRank {
 
 /// Makes a node the preferred owner of a floating IP.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct MoveFloatingIp {
     #[prost(string, tag = "1")]
     pub id: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
 }

@@ -1,6 +1,134 @@
-//! Generates the ids of services, tasks and other objects, with the same length and characters as in Swarm.
+//! The id types of nodes, services, tasks and networks. Also generates the ids of all objects, with the same
+//! length and characters as in Swarm.
 //!
 //! Raft and node numbers come from counters in the replicated state and are never reused.
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+/// Defines an id type. An id reads and compares like a string, but never converts to, or compares with, an id
+/// of another type.
+macro_rules! id_type {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub(crate) String);
+
+        impl $name {
+            /// The empty id, which means "none".
+            pub const NONE: &Self = &Self::new();
+
+            pub const fn new() -> Self {
+                Self(String::new())
+            }
+
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+
+            pub fn is_empty(&self) -> bool {
+                self.0.is_empty()
+            }
+
+            pub fn clear(&mut self) {
+                self.0.clear();
+            }
+        }
+
+        impl Deref for $name {
+            type Target = str;
+
+            fn deref(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl Borrow<str> for $name {
+            fn borrow(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl AsRef<str> for $name {
+            fn as_ref(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl From<String> for $name {
+            fn from(id: String) -> Self {
+                Self(id)
+            }
+        }
+
+        impl From<&str> for $name {
+            fn from(id: &str) -> Self {
+                Self(id.to_string())
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(id: $name) -> String {
+                id.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(&self.0, f)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&self.0, f)
+            }
+        }
+
+        comparable!($name: &$name, str, &str, String);
+    };
+}
+
+/// Implements `==` between an id type and each other type, in both directions.
+macro_rules! comparable {
+    ($name:ty: $($other:ty),+) => {$(
+        impl PartialEq<$other> for $name {
+            fn eq(&self, other: &$other) -> bool {
+                self[..] == other[..]
+            }
+        }
+
+        impl PartialEq<$name> for $other {
+            fn eq(&self, other: &$name) -> bool {
+                self[..] == other[..]
+            }
+        }
+    )+};
+}
+
+id_type! {
+    /// The id of a node. Empty for no node, as in a task that is not assigned yet.
+    NodeId
+}
+
+id_type! {
+    /// The id of a service.
+    ServiceId
+}
+
+id_type! {
+    /// The id of a task.
+    TaskId
+}
+
+id_type! {
+    /// The id of a network of the swarm. The Engine of each node has its own id for the same network.
+    NetworkId
+}
 
 /// The id of a Raft member. Ids are never reused: a wiped manager that joins again gets a new one.
 pub type RaftId = u64;
@@ -23,6 +151,13 @@ pub fn object_id(random: [u8; 16]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ids_are_written_like_strings() {
+        let id = NodeId::from("a");
+        assert_eq!(format!("{id:>3} {id:?}"), r#"  a "a""#);
+        assert_eq!(serde_json::to_string(&id).unwrap(), r#""a""#);
+    }
 
     #[test]
     fn ids_have_swarm_form() {

@@ -3,6 +3,7 @@
 
 use prost::Message;
 
+use crate::NodeId;
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -17,10 +18,11 @@ pub struct ServiceImport {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ImportPin {
     /// The task's slot. Unused for a global service.
     #[prost(uint64, tag = "1")]
     pub slot: u64,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
 }

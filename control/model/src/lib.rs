@@ -44,6 +44,7 @@ pub mod volume_inventory;
 pub mod volume_move;
 pub mod volume_record;
 pub mod volume_replication;
+pub mod wire;
 
 pub use address::*;
 pub use assignment::*;
@@ -57,6 +58,7 @@ pub use cron::*;
 pub use deny_list::*;
 pub use floating_ip::*;
 pub use flow::*;
+pub use id::{NetworkId, NodeId, ServiceId, TaskId};
 pub use imported_service::*;
 pub use join_token::*;
 pub use json::{Labels, StringEnum};

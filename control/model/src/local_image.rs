@@ -3,10 +3,12 @@
 
 use prost::Message;
 
+use crate::NodeId;
 use crate::time::Timestamp;
 
 /// What a service's tag meant on the manager that served the request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct LocalImage {
     /// The name under which nodes store the image: `skep.local/NAME:DIGEST`. It never means another image.
     #[prost(string, tag = "1")]
@@ -18,6 +20,6 @@ pub struct LocalImage {
     #[prost(int64, optional, tag = "3")]
     pub tagged_at: Option<Timestamp>,
     /// The ids of the nodes that keep a copy. The first is that manager.
-    #[prost(string, repeated, tag = "4")]
-    pub nodes: Vec<String>,
+    #[prost(message, repeated, tag = "4")]
+    pub nodes: Vec<NodeId>,
 }

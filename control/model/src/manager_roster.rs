@@ -4,6 +4,8 @@
 
 use prost::Message;
 
+use crate::NodeId;
+
 /// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may
 /// continue from an older log and reuse its indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -16,9 +18,10 @@ pub struct LogPosition {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ManagerId {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     #[prost(uint64, tag = "2")]
     pub raft_id: u64,
 }

@@ -19,6 +19,7 @@ use crate::network::{IpamConfig, NetworkSpec};
 use crate::probe_key::ProbeKeyRotation;
 use crate::time::Timestamp;
 use crate::update::UpdateProgress;
+use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
 /// The version and timestamps of a stored record. The version is the Raft index of the last write. The
 /// timestamps come from the Raft commands that wrote the record.
@@ -137,10 +138,11 @@ pub struct RootRotation {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Node {
     /// The node's id, which is also the CN of its certificate.
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NodeId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -314,9 +316,10 @@ pub enum Dsr {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Service {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ServiceId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -415,29 +418,31 @@ pub struct RowsSpec {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VirtualIp {
-    #[prost(string, tag = "1")]
-    pub network_id: String,
+    #[prost(message, required, tag = "1")]
+    pub network_id: NetworkId,
     #[prost(message, required, tag = "2")]
     pub address: Address,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Task {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: TaskId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
-    #[prost(string, tag = "3")]
-    pub service_id: String,
+    #[prost(message, required, tag = "3")]
+    pub service_id: ServiceId,
     /// The name and labels of the service when the task was created (`ServiceAnnotations` in swarmkit).
     #[prost(message, required, tag = "4")]
     pub service: Shared<Annotations>,
     #[prost(uint64, tag = "5")]
     pub slot: u64,
     /// The task's node. Empty until the task is scheduled.
-    #[prost(string, tag = "6")]
-    pub node_id: String,
+    #[prost(message, required, tag = "6")]
+    pub node_id: NodeId,
     #[prost(message, required, tag = "7")]
     pub spec: Shared<TaskSpec>,
     #[prost(uint64, tag = "8")]
@@ -495,8 +500,8 @@ pub struct Task {
     pub evicted_from: i32,
     /// The id of the node that stores the local volumes of the task's slot. Empty if there are no such
     /// volumes.
-    #[prost(string, tag = "24")]
-    pub volume_node: String,
+    #[prost(message, required, tag = "24")]
+    pub volume_node: NodeId,
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "25")]
     pub is_rebalance: bool,
@@ -596,9 +601,10 @@ pub struct ContainerStatus {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct NetworkAttachment {
-    #[prost(string, tag = "1")]
-    pub network_id: String,
+    #[prost(message, required, tag = "1")]
+    pub network_id: NetworkId,
     /// The addresses, one for each address family of the network. IPv4 comes first.
     #[prost(message, repeated, tag = "2")]
     pub addresses: Vec<Address>,
@@ -607,9 +613,10 @@ pub struct NetworkAttachment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Network {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NetworkId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -624,13 +631,14 @@ pub struct Network {
 /// The attachment of a plain container (`docker run --network`) to an attachable network. It lasts until the
 /// container is removed.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Attachment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
-    #[prost(string, tag = "3")]
-    pub node_id: String,
+    #[prost(message, required, tag = "3")]
+    pub node_id: NodeId,
     #[prost(message, required, tag = "4")]
     pub network: NetworkAttachment,
     /// The container's id in the Docker Engine. Empty at first, because the address is reserved before the

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 use crate::spec::PortConfig;
+use crate::{NetworkId, ServiceId};
 
 /// The service label that lists who may connect to the service.
 pub const INGRESS_LABEL: &str = "skep.network.from";
@@ -38,9 +39,10 @@ pub struct WorkloadAssignment {
 
 /// The published ports of a service that has an allow list. Nodes get these only if the swarm has any policy.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RestrictedPortsAssignment {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
+    #[prost(message, required, tag = "1")]
+    pub service_id: ServiceId,
     /// The ports of both publish modes.
     #[prost(message, repeated, tag = "2")]
     pub ports: Vec<PortConfig>,
@@ -67,9 +69,10 @@ pub struct NetworkIsolation {
 
 /// The command that changes a network's isolation. `None` turns it off.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct IsolateNetwork {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: NetworkId,
     #[prost(message, optional, tag = "2")]
     pub isolation: Option<NetworkIsolation>,
 }

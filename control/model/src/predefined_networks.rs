@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::NetworkId;
 use crate::network::NetworkSpec;
 use crate::object::Network;
 
@@ -17,8 +18,10 @@ const PREDEFINED: [(&str, &str); 2] = [
 ];
 
 /// The name of the predefined network with this id, if there is such a network.
-pub fn predefined_name(id: &str) -> Option<&'static str> {
-    let found = PREDEFINED.iter().find(|(network_id, _)| *network_id == id);
+pub fn predefined_name(id: &NetworkId) -> Option<&'static str> {
+    let found = PREDEFINED
+        .iter()
+        .find(|(network_id, _)| *network_id == id.as_str());
     found.map(|(_, name)| *name)
 }
 
@@ -34,7 +37,7 @@ pub fn predefined(reference: &str) -> Option<Network> {
         ..NetworkSpec::default()
     };
     Some(Network {
-        id: id.to_string(),
+        id: (*id).into(),
         spec,
         ..Network::default()
     })
@@ -48,9 +51,9 @@ mod tests {
     fn ids_and_names_resolve_to_each_other() {
         for (id, name) in PREDEFINED {
             assert_eq!(id.len(), 25);
-            assert_eq!(predefined(name).map(|n| n.id), Some(id.to_string()));
-            assert_eq!(predefined_name(id), Some(name));
+            assert_eq!(predefined(name).map(|n| n.id.into()), Some(id.to_string()));
+            assert_eq!(predefined_name(&id.into()), Some(name));
         }
-        assert!(predefined("app").is_none() && predefined_name("host").is_none());
+        assert!(predefined("app").is_none() && predefined_name(&"host".into()).is_none());
     }
 }

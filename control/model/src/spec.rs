@@ -9,6 +9,7 @@
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
+use crate::NetworkId;
 use crate::container::{ContainerSpec, Driver};
 use crate::copy_on_write::Shared;
 use crate::json::{AsString, Labels, StringEnum, is_empty};
@@ -226,11 +227,12 @@ pub struct Platform {
 
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
+#[prost(prost_path = "crate::wire")]
 pub struct NetworkAttachmentConfig {
     /// The network. In a stored spec this is always an id, because the API resolves names.
-    #[prost(string, tag = "1")]
+    #[prost(message, required, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
-    pub target: String,
+    pub target: NetworkId,
     #[prost(string, repeated, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub aliases: Vec<String>,

@@ -10,6 +10,7 @@ use std::fmt;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
+use crate::NodeId;
 use crate::json::StringEnum;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::RecoveryPoint;
@@ -121,13 +122,14 @@ impl StringEnum for VolumeJobPhase {
 
 /// A job on volumes or on the repository, run by one node.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeJob {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(enumeration = "VolumeJobKind", tag = "2")]
     pub kind: i32,
-    #[prost(string, tag = "3")]
-    pub node_id: String,
+    #[prost(message, required, tag = "3")]
+    pub node_id: NodeId,
     /// The job's volumes, sorted. A backup captures all of them at the same point in time.
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
@@ -159,7 +161,7 @@ impl VolumeJob {
 
     /// Returns the first of `volumes` that the job also uses. Returns `None` unless the job is active and
     /// runs on `node_id`.
-    pub fn first_shared_volume<'a>(&self, node_id: &str, volumes: &'a [String]) -> Option<&'a String> {
+    pub fn first_shared_volume<'a>(&self, node_id: &NodeId, volumes: &'a [String]) -> Option<&'a String> {
         let shared = volumes.iter().find(|volume| self.volumes.contains(volume));
         shared.filter(|_| self.is_active() && self.node_id == node_id)
     }
@@ -209,12 +211,13 @@ pub struct CancelVolumeJob {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportVolumeJob {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The reporting node. The manager takes the id from the caller's certificate.
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     #[prost(enumeration = "VolumeJobPhase", tag = "3")]
     pub phase: i32,
     #[prost(message, required, tag = "4")]

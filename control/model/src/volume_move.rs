@@ -7,6 +7,7 @@
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
+use crate::NodeId;
 use crate::json::StringEnum;
 use crate::local_image::LocalImage;
 use crate::object::Meta;
@@ -57,6 +58,7 @@ impl MovePhase {
 
 /// Volumes that move together from one node to another.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeMove {
     #[prost(string, tag = "1")]
     pub id: String,
@@ -66,11 +68,11 @@ pub struct VolumeMove {
     #[prost(string, repeated, tag = "3")]
     pub volumes: Vec<String>,
     /// The source's node id.
-    #[prost(string, tag = "4")]
-    pub from: String,
+    #[prost(message, required, tag = "4")]
+    pub from: NodeId,
     /// The target's node id.
-    #[prost(string, tag = "5")]
-    pub to: String,
+    #[prost(message, required, tag = "5")]
+    pub to: NodeId,
     #[prost(enumeration = "MovePhase", tag = "6")]
     pub phase: i32,
     /// Why the move failed.
@@ -97,7 +99,7 @@ pub struct VolumeMove {
 
 impl VolumeMove {
     /// Whether the node still has work to do for the move.
-    pub fn involves(&self, node_id: &str) -> bool {
+    pub fn involves(&self, node_id: &NodeId) -> bool {
         self.from == node_id && !self.source.is_done || self.to == node_id && !self.target.is_done
     }
 }
@@ -167,12 +169,13 @@ pub struct CancelMove {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportMove {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The reporting node. The manager takes the id from the caller's certificate.
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     #[prost(message, required, tag = "3")]
     pub status: MoveStatus,
 }
@@ -221,9 +224,10 @@ pub struct MoveAssignment {
 
 /// The other node of a move. Data is exchanged only with this node.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct MovePeer {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     #[prost(string, tag = "2")]
     pub name: String,
     /// An IP address, without a port.

@@ -7,11 +7,13 @@
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
+use crate::NodeId;
 use crate::time::Timestamp;
 
 /// The record of one volume, independent of where its data is. Different volumes may share a name, but not on
 /// the same node.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeRecord {
     #[prost(string, tag = "1")]
     pub id: String,
@@ -25,8 +27,8 @@ pub struct VolumeRecord {
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
     /// The id of the node with the data. If the swarm has no such node, the volume is *lost*.
-    #[prost(string, tag = "5")]
-    pub node_id: String,
+    #[prost(message, required, tag = "5")]
+    pub node_id: NodeId,
     /// The host name of that node. It is kept after the node is removed.
     #[prost(string, tag = "6")]
     pub hostname: String,
@@ -34,8 +36,8 @@ pub struct VolumeRecord {
     #[prost(int64, optional, tag = "7")]
     pub lost_at: Option<Timestamp>,
     /// The ids of the nodes that held the data earlier.
-    #[prost(string, repeated, tag = "8")]
-    pub previous_nodes: Vec<String>,
+    #[prost(message, repeated, tag = "8")]
+    pub previous_nodes: Vec<NodeId>,
     /// The service slots that use the volume, as `SERVICE.SLOT`. Entries outlive their services, so a
     /// redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
@@ -182,9 +184,10 @@ impl VolumeMarker {
 /// A copy of a volume's data other than the recorded one. The copy is on another node, or has an unexpected
 /// marker.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeReplica {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     #[prost(message, required, tag = "2")]
     pub marker: VolumeMarker,
 }
@@ -249,10 +252,11 @@ pub struct VolumeScanAssignment {
 
 /// A node's complete report about its volumes. It replaces the node's previous report.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportVolumes {
     /// The reporting node. The manager takes the id from the caller's certificate.
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     /// The index of the node's [`VolumeScanAssignment`], or 0.
     #[prost(uint64, tag = "2")]
     pub scan: u64,
@@ -278,6 +282,7 @@ pub struct VolumeStatus {
 /// A user's choice of which data a volume should have. It also applies to the other volumes that the same
 /// tasks use.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ChooseVolume {
     #[prost(string, tag = "1")]
     pub id: String,
@@ -288,8 +293,8 @@ pub struct ChooseVolume {
     #[prost(enumeration = "VolumeSource", tag = "3")]
     pub source: i32,
     /// The node with the data, if `source` is `Existing`.
-    #[prost(string, tag = "4")]
-    pub node_id: String,
+    #[prost(message, required, tag = "4")]
+    pub node_id: NodeId,
     /// The backup to restore, if `source` is `Backup`.
     #[prost(message, required, tag = "5")]
     pub backup: BackupRef,
@@ -311,10 +316,11 @@ pub struct ImportVolumes {
 /// Removes the records of the volumes with a given name. A task that uses the name afterwards gets a new
 /// volume.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ForgetVolume {
     #[prost(string, tag = "1")]
     pub volume: String,
     /// The node whose record is removed. If empty, the records of all nodes are removed.
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
 }

@@ -7,12 +7,14 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use crate::NodeId;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::{MovePeer, VolumeMove};
 
 /// The replication of a group of volumes to one standby node. The volumes are always captured at the same
 /// point in time.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeReplication {
     #[prost(string, tag = "1")]
     pub id: String,
@@ -20,11 +22,11 @@ pub struct VolumeReplication {
     #[prost(string, repeated, tag = "2")]
     pub volumes: Vec<String>,
     /// The id of the node with the data, the *source*.
-    #[prost(string, tag = "3")]
-    pub from: String,
+    #[prost(message, required, tag = "3")]
+    pub from: NodeId,
     /// The id of the node with the copy, the *standby node*.
-    #[prost(string, tag = "4")]
-    pub to: String,
+    #[prost(message, required, tag = "4")]
+    pub to: NodeId,
     #[prost(int64, tag = "5")]
     pub interval: Nanos,
     #[prost(int64, tag = "6")]
@@ -61,7 +63,7 @@ impl VolumeReplication {
     }
 
     /// Whether `node_id` is the source of this replication, and the replication includes one of `volumes`.
-    pub fn covers(&self, node_id: &str, volumes: &[String]) -> bool {
+    pub fn covers(&self, node_id: &NodeId, volumes: &[String]) -> bool {
         self.from == node_id && self.volumes.iter().any(|volume| volumes.contains(volume))
     }
 }
@@ -101,15 +103,16 @@ pub struct ReplicationStatus {
 /// A node's time-limited right to run the tasks that use certain volumes. Other nodes, the *witnesses*, renew
 /// the lease. See `control/orchestrator/src/volume/replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]
     pub terms: LeaseTerms,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     /// The ids of the nodes that renew the lease. There are two or four, and the lease's own node is not
     /// among them.
-    #[prost(string, repeated, tag = "3")]
-    pub witnesses: Vec<String>,
+    #[prost(message, repeated, tag = "3")]
+    pub witnesses: Vec<NodeId>,
     /// When the lease's current epoch began. The state machine (`apply`) sets this field and the following
     /// ones.
     #[prost(int64, tag = "4")]
@@ -118,8 +121,8 @@ pub struct VolumeLease {
     #[prost(bool, tag = "5")]
     pub is_armed: bool,
     /// The witnesses that have voted for a failover. They will never renew this epoch's lease again.
-    #[prost(string, repeated, tag = "6")]
-    pub votes: Vec<String>,
+    #[prost(message, repeated, tag = "6")]
+    pub votes: Vec<NodeId>,
     /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
@@ -131,7 +134,7 @@ pub struct VolumeLease {
 
 impl VolumeLease {
     /// Whether `node_id` holds this lease, and the lease includes one of `volumes`.
-    pub fn covers(&self, node_id: &str, volumes: &[String]) -> bool {
+    pub fn covers(&self, node_id: &NodeId, volumes: &[String]) -> bool {
         self.node_id == node_id && self.terms.volumes.iter().any(|volume| volumes.contains(volume))
     }
 
@@ -193,12 +196,13 @@ pub struct PlanReplication {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportReplication {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The reporting node. The manager takes the id from the caller's certificate.
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     #[prost(message, required, tag = "3")]
     pub status: ReplicationStatus,
 }
@@ -206,12 +210,13 @@ pub struct ReportReplication {
 /// A report on one epoch of a lease. The lease's node sends it to *arm* the epoch: to confirm that it will
 /// freeze its tasks when the lease expires. A witness sends it to vote for a failover.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReportLease {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The reporting node. The manager takes the id from the caller's certificate.
-    #[prost(string, tag = "2")]
-    pub node_id: String,
+    #[prost(message, required, tag = "2")]
+    pub node_id: NodeId,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     /// How long the witness has had no contact with the lease's node.

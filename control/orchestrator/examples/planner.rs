@@ -177,7 +177,7 @@ impl Swarm {
             replicas: Some(TASKS_PER_SERVICE),
         }));
         let id = name.to_string();
-        self.apply(Change::CreateService(CreateService { id, spec }));
+        self.apply(Change::CreateService(CreateService { id: id.into(), spec }));
     }
 
     fn plan(&mut self) -> Plan {
@@ -240,15 +240,21 @@ impl Swarm {
                     timestamp: self.now,
                     ..TaskStatus::default()
                 };
-                reports.entry(task.node_id.clone()).or_default().push(TaskReport {
-                    task_id: task.id.clone(),
-                    status,
-                });
+                reports
+                    .entry(task.node_id.to_string())
+                    .or_default()
+                    .push(TaskReport {
+                        task_id: task.id.clone(),
+                        status,
+                    });
             }
         }
         let reported = !reports.is_empty();
         for (node_id, reports) in reports {
-            self.apply(Change::ReportTasks(ReportTasks { node_id, reports }));
+            self.apply(Change::ReportTasks(ReportTasks {
+                node_id: node_id.into(),
+                reports,
+            }));
         }
         reported
     }
@@ -294,7 +300,7 @@ impl Swarm {
 
     fn down(&mut self, id: &str) {
         self.apply(Change::ReportNode(ReportNode {
-            id: id.to_string(),
+            id: id.into(),
             state: Some(NodeState::Down as i32),
             ..ReportNode::default()
         }));
@@ -311,7 +317,7 @@ impl Swarm {
             ..UpdateConfig::default()
         });
         self.apply(Change::UpdateService(UpdateService {
-            id: id.to_string(),
+            id: id.into(),
             version: service.meta.version,
             spec,
             rollback: false,
@@ -322,7 +328,7 @@ impl Swarm {
 /// Sixteen CPUs, 64 GiB, one of ten zones.
 fn node(number: usize) -> Node {
     let mut node = Node {
-        id: format!("n{number}"),
+        id: format!("n{number}").into(),
         state: NodeState::Ready as i32,
         address: format!("10.{}.{}.1", number / 250, number % 250),
         description: Some(NodeDescription {

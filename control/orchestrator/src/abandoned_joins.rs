@@ -19,7 +19,7 @@ pub fn overdue<'a>(
     state: &'a ClusterState,
     members: &'a BTreeSet<u64>,
     now: Timestamp,
-) -> impl Iterator<Item = &'a str> {
+) -> impl Iterator<Item = &'a NodeId> {
     let never_connected = |node: &Node| !node.had_session && node.state() == NodeState::Down;
     let nodes = state.nodes.values().filter(move |node| {
         never_connected(node)
@@ -29,5 +29,5 @@ pub fn overdue<'a>(
                 .down_since
                 .is_some_and(|since| now - since >= FIRST_SESSION_TIMEOUT)
     });
-    nodes.map(|node| node.id.as_str())
+    nodes.map(|node| &node.id)
 }

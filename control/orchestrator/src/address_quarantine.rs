@@ -22,7 +22,7 @@ pub struct Quarantine {
     pub until: Timestamp,
     /// The node on which a container may still use the address. If this id is set, the address is never
     /// reused before `until`.
-    pub reserved_on: String,
+    pub reserved_on: NodeId,
 }
 
 impl Quarantine {
@@ -30,15 +30,15 @@ impl Quarantine {
     pub fn free(now: Timestamp) -> Quarantine {
         Quarantine {
             until: now + QUARANTINE_PERIOD,
-            reserved_on: String::new(),
+            reserved_on: NodeId::new(),
         }
     }
 
     /// The restrictions for an address whose last container may still run on the given node.
-    pub fn reserved(node_id: &str, until: Timestamp) -> Quarantine {
+    pub fn reserved(node_id: &NodeId, until: Timestamp) -> Quarantine {
         Quarantine {
             until,
-            reserved_on: node_id.to_string(),
+            reserved_on: node_id.clone(),
         }
     }
 
@@ -48,7 +48,7 @@ impl Quarantine {
 }
 
 /// A network's id and an address in that network. For the subnet of a removed network, the id is empty.
-type Key = (String, IpNet);
+type Key = (NetworkId, IpNet);
 
 impl shared_map::Key for Key {
     fn prefix(&self) -> Prefix {
@@ -71,8 +71,11 @@ pub struct QuarantinedAddresses {
 }
 
 impl QuarantinedAddresses {
-    pub fn in_network<'a>(&'a self, network_id: &'a str) -> impl Iterator<Item = (IpNet, &'a Quarantine)> {
-        let found = self.all.iter_from(|(id, _)| id.as_str() < network_id);
+    pub fn in_network<'a>(
+        &'a self,
+        network_id: &'a NetworkId,
+    ) -> impl Iterator<Item = (IpNet, &'a Quarantine)> {
+        let found = self.all.iter_from(|(id, _)| id < network_id);
         found.map_while(move |((id, address), quarantine)| {
             (id == network_id).then_some((*address, quarantine))
         })
@@ -90,9 +93,9 @@ impl QuarantinedAddresses {
         }
     }
 
-    pub fn remove_network(&mut self, network_id: &str) {
+    pub fn remove_network(&mut self, network_id: &NetworkId) {
         for (address, _) in self.clone().in_network(network_id) {
-            self.remove(&(network_id.to_string(), address));
+            self.remove(&(network_id.clone(), address));
         }
     }
 
@@ -106,7 +109,7 @@ impl QuarantinedAddresses {
 
     /// Shortens the quarantine of the addresses that are reserved on this node, so that it ends no later than
     /// `until`.
-    pub fn shorten(&mut self, node_id: &str, until: Timestamp) {
+    pub fn shorten(&mut self, node_id: &NodeId, until: Timestamp) {
         let later = self
             .by_expiry
             .iter_from(|(end, _)| *end <= until)

@@ -53,7 +53,7 @@ pub fn is_withdrawn(task: &Task) -> bool {
 ///   secrets only for these jobs.
 ///
 /// The result is empty if the node does not exist.
-pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Assignments {
+pub fn assign(state: &ClusterState, node_id: &NodeId, released: &BTreeSet<TaskId>) -> Assignments {
     let mut assignments = Assignments::default();
     let (Some(node), Some(cluster)) = (state.nodes.get(node_id), &state.cluster) else {
         return assignments;
@@ -68,7 +68,7 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
     for network in hosted.values() {
         assignments.put(network_assignment(state, network));
     }
-    let is_hosted = |network_id: &str| hosted.contains_key(network_id);
+    let is_hosted = |network_id: &NetworkId| hosted.contains_key(network_id);
     for service in state.services.values() {
         published_assignment(state, service)
             .into_iter()
@@ -129,7 +129,7 @@ fn common_assignments(state: &ClusterState) -> Assignments {
 /// Builds a node's volume assignments. They may depend on anything in the state, so the leader rebuilds them
 /// for every node whenever the state changes. This function must be very cheap for a node without volume
 /// assignments.
-fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
+fn volume_assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = backups::assignments::assignments(state, node_id);
     assignments.extend([
         replication::assignments::assignments(state, node_id),
@@ -142,7 +142,7 @@ fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
 }
 
 /// The secrets and configs of the node's tasks, and the node's attachments.
-fn dependencies(state: &ClusterState, node_id: &str) -> Assignments {
+fn dependencies(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = Assignments::default();
     for task in live_tasks(state, node_id) {
         secret_config::assignments(state, task).for_each(|assignment| assignments.put(assignment));
@@ -163,23 +163,23 @@ fn runs_gateway(task: &Task) -> bool {
     is_live(task) && task.spec.container.image == gateway::IMAGE
 }
 
-fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+fn live_tasks<'a>(state: &'a ClusterState, node_id: &NodeId) -> impl Iterator<Item = &'a Task> + use<'a> {
     state.tasks.by(By::LiveOn, node_id).map(|task| &**task)
 }
 
 /// The network attachments of the node's live tasks and plain containers.
 fn network_attachments<'a>(
     state: &'a ClusterState,
-    node_id: &str,
+    node_id: &NodeId,
 ) -> impl Iterator<Item = &'a NetworkAttachment> {
     let task_attachments = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
     task_attachments.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
 }
 
-fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {
+fn hosted_networks<'a>(state: &'a ClusterState, node_id: &NodeId) -> BTreeMap<&'a NetworkId, &'a Network> {
     network_attachments(state, node_id)
         .filter_map(|n| state.networks.get(&n.network_id))
-        .map(|n| (n.id.as_str(), &**n))
+        .map(|n| (&n.id, &**n))
         .collect()
 }
 
@@ -349,7 +349,7 @@ fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
         .collect()
 }
 
-fn node_index(state: &ClusterState, node_id: &str) -> u32 {
+fn node_index(state: &ClusterState, node_id: &NodeId) -> u32 {
     state.nodes.get(node_id).map_or(0, |n| n.index)
 }
 
@@ -362,7 +362,7 @@ fn service_assignments<'a>(
     state: &'a ClusterState,
     service: &'a Service,
 ) -> impl Iterator<Item = ServiceAssignment> {
-    let is_overlay = |id: &str| state.networks.get(id).is_some_and(|n| !n.spec.is_node_local());
+    let is_overlay = |id: &NetworkId| state.networks.get(id).is_some_and(|n| !n.spec.is_node_local());
     let requested = networks_of(&service.spec).iter();
     requested
         .filter(move |requested| is_overlay(&requested.target))
@@ -395,7 +395,7 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
     let names = dns_names::task_dns_names(state, task);
     let service = state.services.get(&task.service_id);
     let to_endpoint = |network: &NetworkAttachment| EndpointAssignment {
-        id: task.id.clone(),
+        id: task.id.to_string(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
         sources: container_routers::task_sources(state, task),
@@ -419,7 +419,7 @@ fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<
     (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointAssignment {
         id: attachment.id.clone(),
         network_id: network.network_id.clone(),
-        service_id: String::new(),
+        service_id: ServiceId::new(),
         sources: attachment.sources.clone(),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &attachment.node_id),
@@ -439,7 +439,7 @@ fn ended_task_assignment(task: &Task) -> Option<EndedTaskAssignment> {
 
 /// Builds the assignment of a task for its node. Returns `None` if the task has no node or has ended. A task
 /// that should stop and never received connections is marked as `released`, so its node may stop it at once.
-fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskAssignment> {
+fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId>) -> Option<TaskAssignment> {
     if !is_live(task) {
         return None;
     }

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use skep_cipher::Cipher;
-use skep_model::Timestamp;
+use skep_model::{NodeId, Timestamp};
 use zeroize::Zeroizing;
 
 use crate::snapshot::{self, SnapshotError};
@@ -92,17 +92,18 @@ impl BackupKey {
 pub struct Backup {
     pub created_at: Timestamp,
     /// The manager that made the backup. The host that restores the backup replaces this manager.
-    pub node_id: String,
+    pub node_id: NodeId,
     pub state: ClusterState,
 }
 
 /// The stored form of a backup's content. The protobuf tags are part of the file format.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "skep_model::wire")]
 struct Content {
     #[prost(int64, tag = "1")]
     created_at: Timestamp,
-    #[prost(string, tag = "2")]
-    node_id: String,
+    #[prost(message, required, tag = "2")]
+    node_id: NodeId,
     /// The swarm's feature level. It is stored outside of `state`, because an older version may be unable to
     /// decode `state`.
     #[prost(uint32, tag = "3")]
@@ -185,7 +186,7 @@ mod tests {
         };
         let backup = Backup {
             created_at: 5,
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             state: ClusterState {
                 cluster: Some(Arc::new(cluster)),
                 ..ClusterState::default()

@@ -130,7 +130,7 @@ fn display_name(state: &ClusterState, task: &Task) -> String {
         SlotKey::Slot(slot) => format!("{name}.{slot}"),
         SlotKey::Node(id) => format!(
             "{name}@{}",
-            state.nodes.get(id).map_or(id, |node| node_name(node))
+            state.nodes.get(id).map_or(id.as_str(), |node| node_name(node))
         ),
     }
 }

@@ -18,18 +18,18 @@ const FAILURE_THRESHOLD: usize = 5;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailureTracker {
     /// The recent failures, keyed by task id so that each task counts once.
-    failures: BTreeMap<String, Failure>,
+    failures: BTreeMap<TaskId, Failure>,
     /// The tasks as of the last call of `observe`.
-    last_tasks: Records<Task>,
+    last_tasks: Records<Task, TaskId>,
 }
 
 /// The number of recent task failures, keyed by (service id, spec version) and then by node id.
-pub type FailureCounts<'a> = BTreeMap<(&'a str, u64), BTreeMap<&'a str, usize>>;
+pub type FailureCounts<'a> = BTreeMap<(&'a ServiceId, u64), BTreeMap<&'a NodeId, usize>>;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Failure {
-    node_id: String,
-    service_id: String,
+    node_id: NodeId,
+    service_id: ServiceId,
     spec_version: u64,
     at: Timestamp,
 }
@@ -60,9 +60,9 @@ impl FailureTracker {
         let mut counts = FailureCounts::new();
         for failure in self.failures.values().filter(|f| f.at + FAILURE_WINDOW > now) {
             let by_node = counts
-                .entry((failure.service_id.as_str(), failure.spec_version))
+                .entry((&failure.service_id, failure.spec_version))
                 .or_default();
-            *by_node.entry(failure.node_id.as_str()).or_default() += 1;
+            *by_node.entry(&failure.node_id).or_default() += 1;
         }
         for by_node in counts.values_mut() {
             by_node.retain(|_, count| *count >= FAILURE_THRESHOLD);

@@ -140,7 +140,7 @@ pub fn no_network_error(service: &str) -> String {
 
 /// The networks that gateway tasks must join to reach their backends. Backends include authentication
 /// services that labels refer to.
-pub fn required_networks(state: &ClusterState) -> BTreeSet<&str> {
+pub fn required_networks(state: &ClusterState) -> BTreeSet<&NetworkId> {
     let is_strict = is_strict(state);
     let mut networks = route_networks(state, is_strict);
     let host_index = build_host_index(state, networks.clone());
@@ -154,34 +154,34 @@ pub fn required_networks(state: &ClusterState) -> BTreeSet<&str> {
         let host_networks = hosts
             .values()
             .filter_map(|host| state.networks.get(&host.network_id));
-        networks.extend(host_networks.map(|network| network.id.as_str()));
+        networks.extend(host_networks.map(|network| &network.id));
     }
     networks
 }
 
-fn route_networks(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
+fn route_networks(state: &ClusterState, is_strict: bool) -> BTreeSet<&NetworkId> {
     let exposed = state.services.values().map(|service| &service.spec);
     let exposed = exposed.filter(|spec| !is_gateway(spec) && is_exposed(&spec.labels, is_strict));
     exposed
-        .filter_map(|spec| Some(network_of(state, spec)?.id.as_str()))
+        .filter_map(|spec| Some(&network_of(state, spec)?.id))
         .collect()
 }
 
 /// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because
 /// the gateway's resolver sees those networks too.
-fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> HostIndex<'a> {
+fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a NetworkId>) -> HostIndex<'a> {
     let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
     networks.extend(
         tasks
             .flat_map(|task| &task.networks)
-            .map(|network| network.network_id.as_str()),
+            .map(|network| &network.network_id),
     );
     HostIndex::new(state, networks)
 }
 
 /// Whether a service or container other than the gateway uses the network. The gateway stays on a network
 /// while anything else uses it, so open connections survive the removal of a route.
-pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
+pub fn is_network_in_use(state: &ClusterState, network_id: &NetworkId) -> bool {
     let uses_network =
         |spec: &ServiceSpec| !is_gateway(spec) && networks_of(spec).iter().any(|on| on.target == network_id);
     state

@@ -11,7 +11,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::finding::Finding;
-use skep_model::{DiskUsageStats, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
+use skep_model::{DiskUsageStats, Node, NodeId, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
 
 use crate::cron::{settings, swarm_labels};
 use crate::duration::format_age;
@@ -76,7 +76,7 @@ pub struct Observations {
     /// The Raft ids of the managers that respond.
     pub reachable_managers: BTreeSet<u64>,
     /// The disks of each node, keyed by node id. Nodes that were not measured are absent.
-    pub disks: BTreeMap<String, Disks>,
+    pub disks: BTreeMap<NodeId, Disks>,
     /// The certificates that the gateway uses, keyed by the names that they cover.
     pub certificates: BTreeMap<String, Certificate>,
     /// The errors in the gateway's routes, keyed by the name of their service.
@@ -328,7 +328,7 @@ fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
 
 /// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers
 /// apply it too.
-pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIssue> {
+pub fn disk_is_full(node_id: &NodeId, name: &str, disks: &Disks) -> Option<HealthIssue> {
     let is_full =
         |disk: &DiskUsageStats| disk.available < DISK_MIN_FREE_BYTES.min(disk.size / DISK_FREE_DIVISOR);
     let full = disks.iter().filter(|(_, disk)| is_full(disk));

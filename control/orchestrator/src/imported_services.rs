@@ -15,7 +15,7 @@ use crate::state::{By, ClusterState, SlotKey, slot_key_of};
 pub const STARTUP_PERIOD: Nanos = 600 * SECOND;
 
 /// Returns the node on which an imported task must start, if the task is pinned.
-pub fn pinned_node<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a str> {
+pub fn pinned_node<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a NodeId> {
     let pin = find_pin(state.services.get(&task.service_id)?, slot_key_of(task))?;
     state.nodes.contains_key(&pin.node_id).then_some(&pin.node_id)
 }
@@ -59,7 +59,11 @@ pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, slot: Slot
 /// Begins the service's start-up period, and returns the time at which it ends. Call this when a task is
 /// assigned. The period is extended while some hosts of the old swarm have not joined, because the service
 /// may depend on a task that waits for such a host.
-pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn begin_startup(
+    state: &mut ClusterState,
+    service_id: &ServiceId,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let import = state.services.get(service_id)?.import.as_ref()?;
     if import.startup_until.is_some() && state.nodes.values().all(|node| node.imported_role.is_none()) {
         return import.startup_until;

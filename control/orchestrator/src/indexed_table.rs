@@ -2,13 +2,13 @@
 //! defines the keys of each kind of object. The index is derived from the objects: it is not persisted, and
 //! changing it needs no new feature level.
 
-use std::borrow::Cow;
+use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use crate::shared_map::{self, Iter, Prefix, Records, SharedMap};
+use crate::shared_map::{self, Iter, Prefix, RecordKey, Records, SharedMap};
 
 /// The kind of an index key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,15 +85,15 @@ impl shared_map::Key for Key {
 
 /// Objects by id, with a secondary index. Dereferences to its [`Records`].
 #[derive(Clone)]
-pub struct Table<T> {
-    records: Records<T>,
+pub struct Table<T, K = String> {
+    records: Records<T, K>,
     /// The secondary index. A value is `Some` only if [`By::holds_objects`] is true for its key.
     index: SharedMap<Key, Option<Arc<T>>>,
 }
 
-impl<T: Indexed> Table<T> {
+impl<T: Indexed, K: RecordKey> Table<T, K> {
     /// The objects with this key, ordered by id.
-    pub fn by<'a>(&'a self, by: By, text: &str) -> impl Iterator<Item = &'a Arc<T>> + Clone + use<'a, T> {
+    pub fn by<'a>(&'a self, by: By, text: &str) -> impl Iterator<Item = &'a Arc<T>> + Clone + use<'a, T, K> {
         let entries = self.entries(by, text);
         entries.map(|(key, record)| record.as_ref().unwrap_or_else(|| &self.records[&*key.id]))
     }
@@ -107,7 +107,7 @@ impl<T: Indexed> Table<T> {
         &'a self,
         by: By,
         text: &str,
-    ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T> {
+    ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T, K> {
         let hash = hash(by, text);
         let text = Box::<str>::from(text);
         let found = self.index.iter_from_prefix((hash, 0));
@@ -120,36 +120,46 @@ impl<T: Indexed> Table<T> {
         self.by(mark, "")
     }
 
-    pub fn insert(&mut self, id: String, record: Arc<T>) -> Option<Arc<T>> {
+    pub fn insert(&mut self, id: K, record: Arc<T>) -> Option<Arc<T>> {
         let old = self.records.insert(id.clone(), record.clone());
         let before = old.as_ref().map_or_else(Vec::new, |old| old.keys());
         let after = record.keys();
         for (by, text) in before.iter().filter(|key| !after.contains(key)) {
-            self.index.remove(&key(*by, text, &id));
+            self.index.remove(&key(*by, text, id.as_ref()));
         }
         for (by, text) in after
             .iter()
             .filter(|key| key.0.holds_objects() || !before.contains(key))
         {
-            self.index
-                .insert(key(*by, text, &id), by.holds_objects().then(|| record.clone()));
+            self.index.insert(
+                key(*by, text, id.as_ref()),
+                by.holds_objects().then(|| record.clone()),
+            );
         }
         old
     }
 
-    pub fn remove(&mut self, id: &str) -> Option<Arc<T>> {
+    pub fn remove<Q>(&mut self, id: &Q) -> Option<Arc<T>>
+    where
+        Q: shared_map::Key + AsRef<str> + ?Sized,
+        K: Borrow<Q>,
+    {
         let old = self.records.remove(id)?;
         for (by, text) in old.keys() {
-            self.index.remove(&key(by, &text, id));
+            self.index.remove(&key(by, &text, id.as_ref()));
         }
         Some(old)
     }
 
     /// Borrows an object for modification. The table stores the changed object when the [`Edit`] is dropped.
-    pub fn edit(&mut self, id: &str) -> Option<Edit<'_, T>> {
+    pub fn edit<Q>(&mut self, id: &Q) -> Option<Edit<'_, T, K>>
+    where
+        Q: shared_map::Key + AsRef<str> + ?Sized,
+        K: Borrow<Q>,
+    {
         Some(Edit {
             record: self.records.get(id)?.clone(),
-            id: id.to_string(),
+            id: id.as_ref().into(),
             table: self,
         })
     }
@@ -158,14 +168,14 @@ impl<T: Indexed> Table<T> {
         *self = Table::default();
     }
 
-    pub fn retain(&mut self, mut predicate: impl FnMut(&String, &Arc<T>) -> bool) {
+    pub fn retain(&mut self, mut predicate: impl FnMut(&K, &Arc<T>) -> bool) {
         for (id, _) in self
             .records
             .clone()
             .iter()
             .filter(|(id, record)| !predicate(id, record))
         {
-            self.remove(id);
+            self.remove::<K>(id);
         }
     }
 }
@@ -187,13 +197,13 @@ fn hash(by: By, text: &str) -> u64 {
 
 /// A guard for modifying an object in a table. The object is copied at the first write, so an object that is
 /// only read is not replaced.
-pub struct Edit<'a, T: Indexed> {
-    table: &'a mut Table<T>,
-    id: String,
+pub struct Edit<'a, T: Indexed, K: RecordKey> {
+    table: &'a mut Table<T, K>,
+    id: K,
     record: Arc<T>,
 }
 
-impl<T: Indexed> Deref for Edit<'_, T> {
+impl<T: Indexed, K: RecordKey> Deref for Edit<'_, T, K> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -201,17 +211,17 @@ impl<T: Indexed> Deref for Edit<'_, T> {
     }
 }
 
-impl<T: Indexed> DerefMut for Edit<'_, T> {
+impl<T: Indexed, K: RecordKey> DerefMut for Edit<'_, T, K> {
     fn deref_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.record)
     }
 }
 
-impl<T: Indexed> Drop for Edit<'_, T> {
+impl<T: Indexed, K: RecordKey> Drop for Edit<'_, T, K> {
     fn drop(&mut self) {
         if !self
             .table
-            .get(&self.id)
+            .get::<K>(&self.id)
             .is_some_and(|stored| Arc::ptr_eq(stored, &self.record))
         {
             self.table
@@ -220,24 +230,24 @@ impl<T: Indexed> Drop for Edit<'_, T> {
     }
 }
 
-impl<T> Deref for Table<T> {
-    type Target = Records<T>;
+impl<T, K> Deref for Table<T, K> {
+    type Target = Records<T, K>;
 
-    fn deref(&self) -> &Records<T> {
+    fn deref(&self) -> &Records<T, K> {
         &self.records
     }
 }
 
-impl<'a, T> IntoIterator for &'a Table<T> {
-    type Item = (&'a String, &'a Arc<T>);
-    type IntoIter = Iter<'a, String, Arc<T>>;
+impl<'a, T, K> IntoIterator for &'a Table<T, K> {
+    type Item = (&'a K, &'a Arc<T>);
+    type IntoIter = Iter<'a, K, Arc<T>>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.records.iter()
     }
 }
 
-impl<T> Default for Table<T> {
+impl<T, K> Default for Table<T, K> {
     fn default() -> Self {
         Table {
             records: Records::default(),
@@ -246,16 +256,16 @@ impl<T> Default for Table<T> {
     }
 }
 
-impl<T: Indexed> FromIterator<(String, Arc<T>)> for Table<T> {
-    fn from_iter<I: IntoIterator<Item = (String, Arc<T>)>>(records: I) -> Self {
+impl<T: Indexed, K: RecordKey> FromIterator<(K, Arc<T>)> for Table<T, K> {
+    fn from_iter<I: IntoIterator<Item = (K, Arc<T>)>>(records: I) -> Self {
         let mut table = Table::default();
         table.extend(records);
         table
     }
 }
 
-impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
-    fn extend<I: IntoIterator<Item = (String, Arc<T>)>>(&mut self, records: I) {
+impl<T: Indexed, K: RecordKey> Extend<(K, Arc<T>)> for Table<T, K> {
+    fn extend<I: IntoIterator<Item = (K, Arc<T>)>>(&mut self, records: I) {
         for (id, record) in records {
             self.insert(id, record);
         }
@@ -264,7 +274,7 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
 
 /// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index
 /// is up to date.
-impl<T: PartialEq> PartialEq for Table<T> {
+impl<T: PartialEq, K: RecordKey> PartialEq for Table<T, K> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {
             let stored = self.get(&*key.id);
@@ -276,7 +286,7 @@ impl<T: PartialEq> PartialEq for Table<T> {
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Table<T> {
+impl<T: fmt::Debug, K: fmt::Debug> fmt::Debug for Table<T, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.records.fmt(f)
     }

@@ -173,7 +173,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
         .collect();
     let quarantined: Vec<IpNet> = state
         .quarantined
-        .in_network("")
+        .in_network(NetworkId::NONE)
         .filter(|(_, entry)| entry.until > now)
         .map(|(subnet, _)| subnet)
         .collect();
@@ -317,7 +317,7 @@ mod tests {
                 ..Default::default()
             };
             let mut state = ClusterState::default();
-            state.nodes.insert("n1".to_string(), Arc::new(node));
+            state.nodes.insert("n1".into(), Arc::new(node));
             ingress_subnet(&state)
         };
         assert_eq!(chosen(&["172.17.0.0/16"], "192.168.50.1"), DEFAULT_INGRESS_SUBNET);

@@ -44,32 +44,32 @@ fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
 /// full disk, because an update would stop their tasks.
 pub fn running_nodes<'a>(
     state: &'a ClusterState,
-    service_id: &str,
+    service_id: &ServiceId,
     spec: &ServiceSpec,
     image: &LocalImage,
-) -> BTreeSet<&'a str> {
+) -> BTreeSet<&'a NodeId> {
     let tasks = state.tasks.by(By::Service, service_id);
     let live = tasks.filter(|task| should_run(task) && is_assigned(task) && !has_ended(task));
     live.filter_map(|task| state.nodes.get(&task.node_id))
         .filter(|node| is_usable(image, node) && meets_constraints(spec, node))
-        .map(|node| node.id.as_str())
+        .map(|node| &node.id)
         .collect()
 }
 
 /// The ids of the nodes that could keep a further copy, best first. Managers come first, because they can
 /// read all of the swarm's data anyway. A worker must meet the constraints, because an image may hold secrets.
-pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &LocalImage) -> Vec<&'a str> {
+pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &LocalImage) -> Vec<&'a NodeId> {
     let nodes = state.ready_nodes();
     let mut nodes =
         Vec::from_iter(nodes.filter(|node| is_usable(image, node) && !image.nodes.contains(&node.id)));
     nodes.retain(|node| node.spec.role() == Role::Manager || meets_constraints(spec, node));
     nodes.sort_by_cached_key(|node| (node.spec.role() != Role::Manager, !meets_constraints(spec, node)));
-    nodes.into_iter().map(|node| node.id.as_str()).collect()
+    nodes.into_iter().map(|node| &node.id).collect()
 }
 
 /// The references of the images that a node may fetch and must keep: those of its tasks, those of tasks that
 /// are moving to it, and its copies for the current and the previous spec of each service.
-pub fn assigned(state: &ClusterState, node_id: &str) -> BTreeSet<String> {
+pub fn assigned(state: &ClusterState, node_id: &NodeId) -> BTreeSet<String> {
     let tasks = state.tasks.by(By::Node, node_id);
     let of_tasks = tasks.filter_map(|task| task.spec.container.local_image.as_deref());
     let services = state.services.values();
@@ -95,7 +95,7 @@ mod tests {
         let mut spec = ServiceSpec::default();
         spec.task.container.local_image = Some(Box::new(LocalImage {
             reference: reference.into(),
-            nodes: nodes.iter().map(|id| id.to_string()).collect(),
+            nodes: nodes.iter().map(|id| (*id).into()).collect(),
             ..LocalImage::default()
         }));
         spec
@@ -126,7 +126,7 @@ mod tests {
         };
         state.services.insert("web".into(), Arc::new(service));
         state.tasks.insert("task".into(), Arc::new(task));
-        let of = |node_id| Vec::from_iter(assigned(&state, node_id));
+        let of = |node_id: &str| Vec::from_iter(assigned(&state, &node_id.into()));
         assert_eq!(of("builder"), ["new", "old"]);
         assert_eq!(of("standby"), ["old"]);
         assert_eq!(of("worker"), ["new"]);

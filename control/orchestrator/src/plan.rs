@@ -58,7 +58,7 @@ pub fn plan(
             ..Plan::default()
         },
         touched: BTreeSet::new(),
-        service_id: "",
+        service_id: ServiceId::NONE,
         job_iteration: None,
     };
     for (service_id, at) in skip_cache.pending_wakeups(&dirty) {
@@ -75,7 +75,7 @@ pub fn plan(
     let without_tasks = dirty
         .services(state)
         .into_iter()
-        .filter(|s| !services.0.contains_key(s.id.as_str()));
+        .filter(|s| !services.0.contains_key(&s.id));
     for service in without_tasks {
         round.service_id = &service.id;
         orchestrate::reconcile(&mut round, service, &Slots::new());
@@ -88,7 +88,7 @@ pub fn plan(
         dirty.is_all() || skip_cache.have_nodes_changed(state),
     );
     rebalance::rebalance(&mut round, &services, failures, &skip_cache.loads);
-    round.service_id = "";
+    round.service_id = ServiceId::NONE;
     gateway::connect(&mut round);
     allocate(&mut round, &waiting);
     schedule::schedule(&mut round, &waiting, failures, &skip_cache.loads);
@@ -100,7 +100,7 @@ pub fn plan(
 /// Returns the tasks of the `dirty` services, which need planning. Also returns every task that is waiting
 /// for an address or a node.
 fn collect_tasks<'a>(state: &'a ClusterState, dirty: &DirtyServices<'a>) -> (Services<'a>, Vec<&'a Task>) {
-    let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
+    let mut services: BTreeMap<&ServiceId, Slots> = BTreeMap::new();
     let waiting = state.tasks.marked(By::Waiting).map(|task| &**task).collect();
     for task in dirty.tasks(state) {
         let slots = services.entry(&task.service_id).or_default();
@@ -116,9 +116,7 @@ fn collect_tasks<'a>(state: &'a ClusterState, dirty: &DirtyServices<'a>) -> (Ser
 fn allocate(round: &mut Round, waiting: &[&Task]) {
     let is_new = |task: &&Task| task.status.state == TaskState::New as i32;
     let waiting = waiting.iter().copied().filter(is_new);
-    let waiting: Vec<&Task> = waiting
-        .filter(|t| !round.touched.contains(t.id.as_str()))
-        .collect();
+    let waiting: Vec<&Task> = waiting.filter(|t| !round.touched.contains(&t.id)).collect();
     if waiting.is_empty() {
         return;
     }

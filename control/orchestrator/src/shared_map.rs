@@ -13,11 +13,34 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::{fmt, ops};
 
+use skep_model::{NetworkId, NodeId, ServiceId, TaskId};
 pub use tree::{Key, Prefix};
 use tree::{Link, Node, position};
 
 /// Objects by id.
-pub type Records<T> = SharedMap<String, Arc<T>>;
+pub type Records<T, K = String> = SharedMap<K, Arc<T>>;
+
+/// The key of [`Records`]: a typed id, or a `String` for objects whose ids have no type.
+pub trait RecordKey:
+    Key + Clone + Default + Borrow<str> + AsRef<str> + for<'a> From<&'a str> + 'static
+{
+}
+
+impl RecordKey for String {}
+
+macro_rules! id_keys {
+    ($($name:ty),+) => {$(
+        impl Key for $name {
+            fn prefix(&self) -> Prefix {
+                self.as_str().prefix()
+            }
+        }
+
+        impl RecordKey for $name {}
+    )+};
+}
+
+id_keys!(NodeId, ServiceId, TaskId, NetworkId);
 
 /// A persistent sorted map. Its methods work like those of `BTreeMap`, unless documented otherwise.
 #[derive(Clone)]

@@ -18,6 +18,8 @@ const FORMAT_VERSION: u32 = 1;
 const TASKS_TAG: u32 = 6;
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+#[prost(prost_path = "skep_model::wire")]
 struct Snapshot {
     #[prost(uint32, tag = "1")]
     format: u32,
@@ -70,20 +72,21 @@ struct Snapshot {
     #[prost(message, repeated, tag = "38")]
     volumes: Vec<VolumeRecord>,
     #[prost(btree_map = "string, uint64", tag = "39")]
-    volume_scans: BTreeMap<String, u64>,
+    volume_scans: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "skep_model::wire")]
 struct QuarantineRecord {
-    #[prost(string, tag = "1")]
-    network_id: String,
+    #[prost(message, required, tag = "1")]
+    network_id: NetworkId,
     /// An address, or the subnet of a removed network.
     #[prost(message, required, tag = "2")]
     address: Address,
     #[prost(int64, tag = "3")]
     until: Timestamp,
-    #[prost(string, tag = "4")]
-    reserved_on: String,
+    #[prost(message, required, tag = "4")]
+    reserved_on: NodeId,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -146,7 +149,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
     bytes
 }
 
-fn records<'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a String, &'a Arc<T>)>) -> Vec<T> {
+fn records<'a, K: 'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a K, &'a Arc<T>)>) -> Vec<T> {
     by_id.into_iter().map(|(_, record)| T::clone(record)).collect()
 }
 
@@ -208,7 +211,7 @@ fn share_specs(tasks: &mut [Task]) {
     }
 }
 
-fn by_id<T, M: FromIterator<(String, Arc<T>)>>(records: Vec<T>, id: impl Fn(&T) -> &String) -> M {
+fn by_id<T, K: Clone, M: FromIterator<(K, Arc<T>)>>(records: Vec<T>, id: impl Fn(&T) -> &K) -> M {
     records
         .into_iter()
         .map(|r| (id(&r).clone(), Arc::new(r)))

@@ -11,7 +11,7 @@ pub use crate::address_quarantine::{
 };
 pub use crate::indexed_table::{By, Table};
 use crate::response_cache::ResponseCache;
-pub use crate::shared_map::Records;
+pub use crate::shared_map::{RecordKey, Records};
 pub use crate::subnet_cache::SubnetCache;
 use skep_model::*;
 
@@ -24,10 +24,10 @@ pub struct ClusterState {
     pub index: u64,
     /// The record of the swarm itself. `None` until the swarm has been initialized.
     pub cluster: Option<Arc<Cluster>>,
-    pub nodes: Records<Node>,
-    pub services: Table<Service>,
-    pub tasks: Table<Task>,
-    pub networks: Table<Network>,
+    pub nodes: Records<Node, NodeId>,
+    pub services: Table<Service, ServiceId>,
+    pub tasks: Table<Task, TaskId>,
+    pub networks: Table<Network, NetworkId>,
     pub attachments: Table<Attachment>,
     pub floating_ips: Records<FloatingIp>,
     /// The shards of the deny list of published ports. No shard is empty.
@@ -53,7 +53,7 @@ pub struct ClusterState {
     pub volumes: Table<VolumeRecord>,
     /// The nodes that have not reported their volumes yet, each with the Raft index at which the scan was
     /// requested.
-    pub volume_scans: BTreeMap<String, u64>,
+    pub volume_scans: BTreeMap<NodeId, u64>,
     pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
     /// The default replication interval, for services without a label. 0 disables replication.
@@ -99,18 +99,20 @@ impl ClusterState {
     }
 
     /// Whether the node exists and is not known to be down.
-    pub fn may_run(&self, node_id: &str) -> bool {
+    pub fn may_run(&self, node_id: &NodeId) -> bool {
         self.nodes
             .get(node_id)
             .is_some_and(|n| n.state() != NodeState::Down)
     }
 
     /// The node's name, or the id itself if the node was removed.
-    pub fn name_of_node<'a>(&'a self, node_id: &'a str) -> &'a str {
-        self.nodes.get(node_id).map_or(node_id, |node| node_name(node))
+    pub fn name_of_node<'a>(&'a self, node_id: &'a NodeId) -> &'a str {
+        self.nodes
+            .get(node_id)
+            .map_or(node_id.as_str(), |node| node_name(node))
     }
 
-    pub fn is_ready(&self, node_id: &str) -> bool {
+    pub fn is_ready(&self, node_id: &NodeId) -> bool {
         self.nodes
             .get(node_id)
             .is_some_and(|node| node.state() == NodeState::Ready)
@@ -123,13 +125,13 @@ impl ClusterState {
     }
 
     /// Whether the network is local to each node. The managers allocate no addresses in such a network.
-    pub fn is_node_local(&self, network_id: &str) -> bool {
+    pub fn is_node_local(&self, network_id: &NetworkId) -> bool {
         let network = self.networks.get(network_id);
         predefined_name(network_id).is_some() || network.is_some_and(|network| network.spec.is_node_local())
     }
 
-    pub(crate) fn quarantine(&mut self, network_id: &str, address: Address, quarantine: Quarantine) {
-        let key = (network_id.to_string(), address.ip().into());
+    pub(crate) fn quarantine(&mut self, network_id: &NetworkId, address: Address, quarantine: Quarantine) {
+        let key = (network_id.clone(), address.ip().into());
         self.quarantined.insert(key, quarantine);
     }
 }
@@ -193,7 +195,11 @@ pub fn node_name(node: &Node) -> &str {
 /// job.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
-    let slot_or_node = if task.slot == 0 { &task.node_id } else { &slot };
+    let slot_or_node = if task.slot == 0 {
+        task.node_id.as_str()
+    } else {
+        &slot
+    };
     format!("{}.{slot_or_node}.{}", task.service.name, task.id)
 }
 
@@ -202,7 +208,7 @@ pub fn task_name(task: &Task) -> String {
 pub enum SlotKey<'a> {
     Slot(u64),
     /// The id of the node, for a task of a global service or global job.
-    Node(&'a str),
+    Node(&'a NodeId),
 }
 
 pub fn slot_key_of(task: &Task) -> SlotKey<'_> {
@@ -280,7 +286,10 @@ pub fn serves(state: &ClusterState, task: &Task) -> bool {
 }
 
 /// The service's tasks to which new connections go, ordered by id.
-pub fn serving<'a>(state: &'a ClusterState, service_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+pub fn serving<'a>(
+    state: &'a ClusterState,
+    service_id: &ServiceId,
+) -> impl Iterator<Item = &'a Task> + use<'a> {
     let tasks = state.tasks.by(By::Service, service_id).map(|task| &**task);
     tasks.filter(|task| serves(state, task))
 }

@@ -18,8 +18,8 @@ type Counts = Arc<BTreeMap<IpNet, usize>>;
 /// [`SubnetCache::updated`] gives the same result however old the cache is.
 #[derive(Clone, Default)]
 pub struct SubnetCache {
-    nodes: Records<Node>,
-    networks: Records<Network>,
+    nodes: Records<Node, NodeId>,
+    networks: Records<Network, NetworkId>,
     /// The subnets of the swarm's networks, and the addresses of its nodes.
     pub(super) used: Counts,
     /// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network,
@@ -29,7 +29,11 @@ pub struct SubnetCache {
 
 impl SubnetCache {
     /// Returns the cache for these nodes and networks. Reads only those that have changed.
-    pub fn updated(&self, nodes: &Records<Node>, networks: &Records<Network>) -> SubnetCache {
+    pub fn updated(
+        &self,
+        nodes: &Records<Node, NodeId>,
+        networks: &Records<Network, NetworkId>,
+    ) -> SubnetCache {
         let mut used = self.used.clone();
         let mut local = self.local.clone();
         update_counts(&mut used, &self.networks, networks, parsed_subnets);
@@ -69,10 +73,10 @@ pub fn local_networks_of(node: &Node) -> impl Iterator<Item = IpNet> {
     texts.filter_map(|text| text.parse().ok())
 }
 
-fn update_counts<'a, T, I: Iterator<Item = IpNet>>(
+fn update_counts<'a, T, K: Ord, I: Iterator<Item = IpNet>>(
     counts: &mut Counts,
-    old: &'a Records<T>,
-    new: &'a Records<T>,
+    old: &'a Records<T, K>,
+    new: &'a Records<T, K>,
     networks_of: impl Fn(&'a T) -> I,
 ) {
     for (_, old, new) in old.changes_to(new) {
@@ -112,22 +116,23 @@ mod tests {
         /// others.
         #[test]
         fn the_cache_does_not_change_the_result(steps in prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..40)) {
-            let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, SubnetCache)>::default();
+            let (mut nodes, mut networks, mut cache) =
+                <(Records<Node, NodeId>, Records<Network, NetworkId>, SubnetCache)>::default();
             for (step, id, part) in steps {
                 let id = id.to_string();
                 let subnet = format!("10.{part}.0.0/16");
                 match step {
                     0 => {
-                        let node = Arc::make_mut(nodes.get_or_default(&id));
+                        let node = Arc::make_mut(nodes.get_or_default(&id.as_str().into()));
                         node.address = format!("10.{part}.0.1");
                         node.description.get_or_insert_default().local_networks.push(subnet);
                     }
                     1 => {
                         let ipam = vec![IpamConfig { subnet, ..IpamConfig::default() }];
-                        networks.insert(id, Arc::new(Network { ipam, ..Network::default() }));
+                        networks.insert(id.into(), Arc::new(Network { ipam, ..Network::default() }));
                     }
-                    2 => drop(nodes.remove(&id)),
-                    3 => drop(networks.remove(&id)),
+                    2 => drop(nodes.remove(id.as_str())),
+                    3 => drop(networks.remove(id.as_str())),
                     _ => cache = cache.updated(&nodes, &networks),
                 }
                 let fresh = SubnetCache::default().updated(&nodes, &networks);

@@ -15,7 +15,7 @@ pub const STATUS_MESSAGE: &str =
 
 /// Derives the join token with which a host takes over the migrated node `node_id`. The token looks like any
 /// other join token.
-pub fn join_token(manager_token: &str, node_id: &str) -> String {
+pub fn join_token(manager_token: &str, node_id: &NodeId) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, manager_token.as_bytes());
     let mut secret = [0; 16];
     secret.copy_from_slice(&hmac::sign(&key, node_id.as_bytes()).as_ref()[..16]);

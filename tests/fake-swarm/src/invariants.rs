@@ -76,7 +76,7 @@ fn check_addresses(state: &ClusterState) {
 
 /// Checks that a node can decode its assignments, and receives only its own tasks.
 fn check_items(state: &ClusterState, node_id: &str) {
-    let items = assign(state, node_id, &BTreeSet::new());
+    let items = assign(state, &node_id.into(), &BTreeSet::new());
     assert!(items.tasks.keys().all(|id| state.tasks[id].node_id == node_id));
     let sent = AssignmentsMessage {
         changes: Assignments::default().changes_to(&items),

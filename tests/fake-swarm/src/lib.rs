@@ -101,7 +101,7 @@ impl World {
         self.now += 3600 * SECOND;
         self.commit(network("later", true));
         self.commit(Change::ReportNode(ReportNode {
-            id: WORKER.to_string(),
+            id: WORKER.into(),
             state: Some(NodeState::Down as i32),
             ..ReportNode::default()
         }));
@@ -170,15 +170,18 @@ impl World {
                 let task_id = task.id.clone();
                 Some(TaskReport { task_id, status })
             }));
-            if !reports.is_empty() && self.state.may_run(&node_id) {
-                self.apply(Change::ReportTasks(ReportTasks { node_id, reports }));
+            if !reports.is_empty() && self.state.may_run(&node_id.as_str().into()) {
+                self.apply(Change::ReportTasks(ReportTasks {
+                    node_id: node_id.into(),
+                    reports,
+                }));
             }
         }
     }
 
     /// Returns the node's assignments.
     pub fn items(&self, node_id: &str) -> Assignments {
-        assign(&self.state, node_id, &BTreeSet::new())
+        assign(&self.state, &node_id.into(), &BTreeSet::new())
     }
 }
 
@@ -207,7 +210,7 @@ pub fn description(hostname: &str) -> NodeDescription {
 
 fn node(id: &str, hostname: &str, address: &str) -> Node {
     Node {
-        id: id.to_string(),
+        id: id.into(),
         address: address.to_string(),
         data_path_address: address.to_string(),
         description: Some(description(hostname)),
@@ -227,7 +230,7 @@ pub fn network(name: &str, ipv6: bool) -> Change {
         ..NetworkSpec::default()
     };
     let id = format!("id-{name}");
-    Change::CreateNetwork(CreateNetwork { id, spec })
+    Change::CreateNetwork(CreateNetwork { id: id.into(), spec })
 }
 
 /// Two replicas with reservations and a published port, on the network `app`.
@@ -274,7 +277,7 @@ fn first_changes() -> Vec<Change> {
             InitCluster {
                 cluster,
                 node: manager,
-                ingress_network_id: "id-ingress".to_string(),
+                ingress_network_id: "id-ingress".into(),
                 ingress_subnet: String::new(),
             }
             .into(),
@@ -285,6 +288,6 @@ fn first_changes() -> Vec<Change> {
         network("app", false),
         payload(PayloadKind::Secret, "key"),
         payload(PayloadKind::Config, "conf"),
-        Change::CreateService(CreateService { id, spec }),
+        Change::CreateService(CreateService { id: id.into(), spec }),
     ]
 }

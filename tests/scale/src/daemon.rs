@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_api::*;
 use skep_manager::*;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, Flow};
+use skep_model::{Assignments, Flow, NetworkId};
 use skep_orchestrator::docker_socket::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -80,7 +80,7 @@ impl NodeDaemon for ManagerOnlyDaemon {
         Arc::default()
     }
 
-    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, NetworkId>> {
         Arc::default()
     }
 

@@ -184,7 +184,7 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
     let id = object_id(rand::random());
     let hello = node_status(number);
     let node = Node {
-        id: id.clone(),
+        id: id.clone().into(),
         address: hello.address,
         data_path_address: hello.data_path_address,
         description: hello.description,
@@ -200,7 +200,7 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         .propose(Change::CreateNode(CreateNode { node }))
         .await?;
     let subject = Subject {
-        node_id: id,
+        node_id: id.into(),
         cluster_id: cluster.id.clone(),
         raft_id: 0,
         since: authorization::log_position(&state(running)),

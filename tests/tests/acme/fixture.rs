@@ -157,7 +157,7 @@ impl Fixture {
             });
         }
         self.propose(Change::CreateService(CreateService {
-            id: name.to_string(),
+            id: name.into(),
             spec,
         }))
         .await;
@@ -186,7 +186,8 @@ impl Fixture {
 
     pub async fn switch_gateway_off(&self) {
         let id = "gate".to_string();
-        self.propose(Change::RemoveService(RemoveService { id })).await;
+        self.propose(Change::RemoveService(RemoveService { id: id.into() }))
+            .await;
     }
 
     pub fn stop_server(&mut self) {

@@ -63,7 +63,7 @@ pub fn tunnel() -> Result<()> {
 fn dummy_identity() -> Identity {
     let text = String::new;
     Identity {
-        node_id: text(),
+        node_id: text().into(),
         cluster_id: text(),
         role: Role::Worker,
         raft_id: 0,
@@ -217,7 +217,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
     let text = |word: &&str| word.to_string();
     Ok(match words {
         ["peer", index, underlay, key @ ..] => Assignments::single(PeerAssignment {
-            node_id: format!("node{index}"),
+            node_id: format!("node{index}").into(),
             index: index.parse()?,
             underlay: text(underlay),
             ready: true,
@@ -225,7 +225,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
             ..Default::default()
         }),
         ["network", id, vni, subnet, gateway, kind] => Assignments::single(NetworkAssignment {
-            network_id: text(id),
+            network_id: text(id).into(),
             name: text(id),
             vni: vni.parse()?,
             ipam: vec![IpamConfig {
@@ -242,7 +242,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
         ["attachment", id, network, address] => Assignments::single(AttachmentAssignment {
             id: text(id),
             network: NetworkAttachment {
-                network_id: text(network),
+                network_id: text(network).into(),
                 addresses: vec![address.parse()?],
                 aliases: Vec::new(),
             },
@@ -250,8 +250,8 @@ fn item(words: &[&str]) -> Result<Assignments> {
             ..Default::default()
         }),
         ["service", id, network, vip] => Assignments::single(ServiceAssignment {
-            service_id: text(id),
-            network_id: text(network),
+            service_id: text(id).into(),
+            network_id: text(network).into(),
             name: text(id),
             vips: vec![vip.parse()?],
             ..Default::default()
@@ -260,8 +260,8 @@ fn item(words: &[&str]) -> Result<Assignments> {
             Assignments::single(EndpointAssignment {
                 sources: Vec::new(),
                 id: text(id),
-                network_id: text(network),
-                service_id: text(service).replace('-', ""),
+                network_id: text(network).into(),
+                service_id: text(service).replace('-', "").into(),
                 addresses: vec![address.parse()?],
                 node_index: node.parse()?,
                 names: vec![text(id)],
@@ -270,7 +270,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
             })
         }
         ["published", service, port, target, tasks @ ..] => Assignments::single(PublishedServiceAssignment {
-            service_id: text(service),
+            service_id: text(service).into(),
             service_name: text(service),
             ports: ports(port, target.parse()?)?,
             rows: RowsSpec {
@@ -337,7 +337,7 @@ fn ports(word: &str, target_port: u32) -> Result<Vec<PortConfig>> {
 fn published_task(word: &&str) -> Result<PublishedTask> {
     let (address, node) = word.split_once('@').context("ADDRESS@NODE")?;
     Ok(PublishedTask {
-        task_id: format!("task{address}"),
+        task_id: format!("task{address}").into(),
         addresses: vec![address.parse()?],
         node_index: node.parse()?,
         ..Default::default()

@@ -12,6 +12,7 @@ use skep_api::{Membership, NodeDaemon};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_manager::Clock;
+use skep_model::NodeId;
 use skep_network::Driver;
 use skep_node::daemon::{Daemon, resume};
 use skep_node::state::AgentContext;
@@ -113,7 +114,7 @@ impl Host {
     }
 
     /// The id of the node, while the host is a worker or a manager.
-    pub fn node_id(&self) -> Option<String> {
+    pub fn node_id(&self) -> Option<NodeId> {
         match self.membership()? {
             Membership::Worker(member) | Membership::Manager(member, _) => Some(member.node_id),
             _ => None,

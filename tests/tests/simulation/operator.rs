@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_api::Membership;
+use skep_model::NodeId;
 use skep_orchestrator::feature_level::TEST_ONLY;
 use tokio::time::sleep;
 
@@ -81,7 +82,7 @@ pub async fn upgrade(world: &World) {
     }
 }
 
-async fn node_id(world: &World, host: HostId) -> String {
+async fn node_id(world: &World, host: HostId) -> NodeId {
     loop {
         if let Some(id) = world.hosts[host].node_id() {
             return id;
@@ -90,7 +91,7 @@ async fn node_id(world: &World, host: HostId) -> String {
     }
 }
 
-async fn set_role(world: &World, node_id: &str, role: &str) {
+async fn set_role(world: &World, node_id: &NodeId, role: &str) {
     let path = format!("/nodes/{node_id}");
     let role = role.to_lowercase();
     // A request without a response may still take effect later. A saved spec makes such a request out of
@@ -120,7 +121,7 @@ async fn settle(world: &World, host: HostId, role: &str) {
     .await;
 }
 
-async fn leave(world: &World, host: HostId, node_id: &str) {
+async fn leave(world: &World, host: HostId, node_id: &NodeId) {
     let raft_id = checks::newest_state().nodes[node_id].raft_id;
     // The worst moment to leave is an election.
     let is_leaderless = || {
@@ -148,7 +149,7 @@ async fn leave(world: &World, host: HostId, node_id: &str) {
     }
 }
 
-async fn remove(world: &World, node_id: &str) {
+async fn remove(world: &World, node_id: &NodeId) {
     set_role(world, node_id, WORKER).await;
     while world.read(&format!("/nodes/{node_id}")).await.is_some() {
         drop(

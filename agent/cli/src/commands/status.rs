@@ -120,8 +120,8 @@ fn summary_rows(status: &Status) -> Vec<String> {
     let member = status.swarm.member();
     let mut facts = table(&[]);
     if let Some(member) = member {
-        let name = member.hostname.as_ref().unwrap_or(&member.node_id);
-        let mut fields = vec![name.as_str(), &member.role, &member.address];
+        let name = member.hostname.as_deref().unwrap_or(&member.node_id);
+        let mut fields = vec![name, &member.role, &member.address];
         fields.retain(|word| !word.is_empty());
         facts.add_row(["this node", &fields.join(", ")]);
     } else if let Some(node_id) = status.swarm.node_id() {
@@ -176,17 +176,22 @@ fn details(status: &Status) -> String {
     ];
     let nodes = member.nodes.iter().map(|node| {
         [
-            node.id.clone(),
+            node.id.to_string(),
             node.hostname.clone(),
             node.address.clone(),
             node.index.to_string(),
             node.ready.to_string(),
         ]
     });
-    let tasks = member
-        .tasks
-        .iter()
-        .map(|task| [&task.id, &task.name, &task.desired, &task.state, &task.error]);
+    let tasks = member.tasks.iter().map(|task| {
+        [
+            task.id.as_str(),
+            &task.name,
+            &task.desired,
+            &task.state,
+            &task.error,
+        ]
+    });
     let parts = [
         render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
         render_table(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),

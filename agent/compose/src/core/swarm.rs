@@ -55,7 +55,7 @@ impl Swarm {
                     .find(|network| network.id == attachment.target);
                 let name = network.map(|network| network.name.as_str());
                 if let Some(name) = name.or(predefined_name(&attachment.target)) {
-                    attachment.target = name.to_string();
+                    attachment.target = name.into();
                 }
             }
             let container = &mut service.spec.task.container;

@@ -132,12 +132,12 @@ mod tests {
     fn state(certificates: &[(&str, i32)]) -> ClusterState {
         let mut state = ClusterState::default();
         let node = Node {
-            id: "n1".to_string(),
+            id: "n1".into(),
             address: "192.0.2.1".to_string(),
             raft_id: 1,
             ..Node::default()
         };
-        state.nodes.insert("n1".to_string(), Arc::new(node));
+        state.nodes.insert("n1".into(), Arc::new(node));
         for (name, year) in certificates {
             let key = KeyPair::generate().unwrap();
             let mut params = CertificateParams::new(vec![(*name).to_string()]).unwrap();

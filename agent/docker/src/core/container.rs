@@ -1,5 +1,7 @@
 //! The state of a task's container, as the Docker Engine reports it.
 
+use skep_model::TaskId;
+
 /// The latest result of a container's health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
@@ -24,7 +26,7 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     pub id: String,
-    pub task_id: String,
+    pub task_id: TaskId,
     pub phase: Phase,
     pub health: Health,
     /// Whether the task's volumes store their data elsewhere, although they look local in the spec. See

@@ -51,7 +51,7 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
     };
     Some(Container {
         id: response.id?,
-        task_id,
+        task_id: task_id.into(),
         phase,
         health,
         is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
@@ -97,7 +97,7 @@ pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
     };
     Some(Container {
         id: summary.id?,
-        task_id,
+        task_id: task_id.into(),
         phase,
         health,
         is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),

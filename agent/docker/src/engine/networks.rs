@@ -10,7 +10,7 @@ use bollard::models::{
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use ipnet::IpNet;
 use serde_json::json;
-use skep_model::{GWBRIDGE, MTU_OPTION, NetworkAssignment};
+use skep_model::{GWBRIDGE, MTU_OPTION, NetworkAssignment, NetworkId};
 
 use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
@@ -56,7 +56,7 @@ pub enum LocalNetworkError {
 #[derive(Debug)]
 pub struct LocalNetwork {
     pub engine_id: String,
-    pub network_id: String,
+    pub network_id: NetworkId,
     pub name: String,
     /// The request that the Engine sent to the driver when it created the network.
     pub create_request: driver_protocol::CreateNetwork,
@@ -255,7 +255,7 @@ pub fn parse_local_network(mut network: Network) -> Option<LocalNetwork> {
         (driver_protocol::INTERNAL_OPTION, json!(network.internal)),
     ];
     Some(LocalNetwork {
-        network_id,
+        network_id: network_id.into(),
         name: network.name.unwrap_or_default(),
         create_request: driver_protocol::CreateNetwork {
             network_id: engine_id.clone(),
@@ -284,7 +284,7 @@ fn is_instance_of(existing: &Network, network: &NetworkAssignment) -> bool {
         .and_then(|labels| labels.get(NODE_LOCAL_LABEL));
     existing.driver.as_ref() == Some(&network.driver)
         && configuration.unwrap_or_default() == network.config_from
-        && (!network.config_from.is_empty() || label == Some(&network.network_id))
+        && (!network.config_from.is_empty() || label.is_some_and(|label| *label == network.network_id))
 }
 
 /// Builds the request that creates a node-local network. A network with `config_from` must have no other
@@ -304,7 +304,7 @@ fn node_local_request(network: &NetworkAssignment) -> NetworkCreateRequest {
         };
     }
     let mut labels: HashMap<_, _> = network.labels.clone().into_iter().collect();
-    labels.insert(NODE_LOCAL_LABEL.to_string(), network.network_id.clone());
+    labels.insert(NODE_LOCAL_LABEL.to_string(), network.network_id.to_string());
     let config: Vec<IpamConfig> = network.ipam.iter().map(ipam_config).collect();
     NetworkCreateRequest {
         enable_ipv6: Some(network.ipam.iter().any(|ipam| ipam.subnet.contains(':'))),
@@ -340,7 +340,7 @@ pub fn local_network_request(network: &NetworkAssignment) -> NetworkCreateReques
         ..Default::default()
     });
     let mut options = HashMap::from([
-        (NETWORK_ID_OPTION.to_string(), network.network_id.clone()),
+        (NETWORK_ID_OPTION.to_string(), network.network_id.to_string()),
         (VNI_OPTION.to_string(), network.vni.to_string()),
     ]);
     let mtu = network.options.get(MTU_OPTION);
@@ -358,7 +358,7 @@ pub fn local_network_request(network: &NetworkAssignment) -> NetworkCreateReques
         options: Some(options),
         labels: Some(HashMap::from([(
             OVERLAY_ID_LABEL.to_string(),
-            network.network_id.clone(),
+            network.network_id.to_string(),
         )])),
         ..Default::default()
     }

@@ -17,13 +17,13 @@ use super::serving_swarm::not_running_in_docker;
 use super::swarmkit::{OldService, OldSwarm};
 
 /// The inventory of each host, by node id.
-pub type Inventories = BTreeMap<String, Inventory>;
+pub type Inventories = BTreeMap<NodeId, Inventory>;
 
 /// The tasks that ran before the migration. The record contains no secrets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Baseline {
     /// The recorded services, by id.
-    services: BTreeMap<String, RunningService>,
+    services: BTreeMap<ServiceId, RunningService>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ struct RunningService {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct RunningTask {
-    node_id: String,
+    node_id: NodeId,
     /// The source of each mount, by its target.
     mounts: BTreeMap<String, String>,
 }
@@ -64,7 +64,7 @@ impl Baseline {
     }
 
     /// Forgets the services that a user has removed. `exists` is called with each service's id.
-    pub fn retain(&mut self, exists: impl Fn(&String) -> bool) {
+    pub fn retain(&mut self, exists: impl Fn(&ServiceId) -> bool) {
         self.services.retain(|id, _| exists(id));
     }
 

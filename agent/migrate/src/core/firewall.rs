@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
-use skep_model::{PortConfig, Protocol, PublishMode, StringEnum};
+use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum};
 use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
@@ -277,7 +277,7 @@ impl Verdict {
 /// The ports of `service` whose packets pass through `DOCKER-USER`, each with its name.
 fn filtered_ports(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)> {
     let attachments = networks_of(&service.spec);
-    let is_used = |id: &String| attachments.iter().any(|network| network.target == *id);
+    let is_used = |id: &NetworkId| attachments.iter().any(|network| network.target == *id);
     let networks = Vec::from_iter(old.networks.iter().filter(|network| is_used(&network.id)));
     if networks.iter().any(|network| network.spec.name == "host") {
         return Vec::new();

@@ -150,8 +150,8 @@ mod tests {
                 ..Node::default()
             };
             let mut state = ClusterState::default();
-            state.nodes.insert("n".to_string(), Arc::new(node));
-            state.services.insert("s".to_string(), Arc::new(service));
+            state.nodes.insert("n".into(), Arc::new(node));
+            state.services.insert("s".into(), Arc::new(service));
             plan_notes(&state).concat()
         };
         assert!(

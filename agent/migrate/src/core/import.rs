@@ -49,7 +49,7 @@ pub fn without_services(state: &ClusterState) -> ClusterState {
 /// Copies the services `ids` and their tasks from `from` into `state`, replacing existing ones. Also copies
 /// the networks, secrets and configs that they need. Addresses in the result may clash, so use it only for
 /// [`import`] and for undoing a migration.
-pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeSet<String>) {
+pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeSet<ServiceId>) {
     for service in ids.iter().filter_map(|id| from.services.get(id)) {
         state.services.insert(service.id.clone(), service.clone());
         state.tasks.retain(|_, task| task.service_id != service.id);
@@ -61,22 +61,28 @@ pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeS
             .tasks
             .extend(tasks.map(|(id, task)| (id.clone(), task.clone())));
         for id in dependency_ids(&service.spec) {
-            state
-                .networks
-                .extend(from.networks.get(id).map(|found| (id.clone(), found.clone())));
-            state
-                .secrets
-                .extend(from.secrets.get(id).map(|found| (id.clone(), found.clone())));
-            state
-                .configs
-                .extend(from.configs.get(id).map(|found| (id.clone(), found.clone())));
+            state.networks.extend(
+                from.networks
+                    .get(id)
+                    .map(|found| (found.id.clone(), found.clone())),
+            );
+            state.secrets.extend(
+                from.secrets
+                    .get(id)
+                    .map(|found| (found.id.clone(), found.clone())),
+            );
+            state.configs.extend(
+                from.configs
+                    .get(id)
+                    .map(|found| (found.id.clone(), found.clone())),
+            );
         }
     }
 }
 
-fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
-    let networks = networks_of(spec).iter().map(|network| &network.target);
-    networks.chain(references(&spec.task.container).map(|(_, reference)| &reference.id))
+fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let networks = networks_of(spec).iter().map(|network| network.target.as_str());
+    networks.chain(references(&spec.task.container).map(|(_, reference)| reference.id.as_str()))
 }
 
 /// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so
@@ -97,11 +103,11 @@ pub fn name_collisions(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
 pub fn import(
     from: &ClusterState,
     skep: &ClusterState,
-    ids: &BTreeSet<String>,
+    ids: &BTreeSet<ServiceId>,
     scope: ImportScope,
 ) -> Result<Import, ImportError> {
     let services = || ids.iter().filter_map(|id| from.services.get(id));
-    let needed: BTreeSet<&String> = services()
+    let needed: BTreeSet<&str> = services()
         .flat_map(|service| dependency_ids(&service.spec))
         .collect();
     let mut state = skep.clone();
@@ -150,7 +156,7 @@ pub fn import(
 }
 
 /// Returns the id, the title and the create command of each network, secret and config that `skep` lacks.
-fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, String, Change)> {
+fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a str, String, Change)> {
     let mut missing = Vec::new();
     for (id, network) in from
         .networks
@@ -162,7 +168,7 @@ fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, 
             spec: network.spec.clone(),
         };
         missing.push((
-            id,
+            id.as_str(),
             format!("network {}", network.spec.name),
             Change::CreateNetwork(create),
         ));
@@ -176,7 +182,7 @@ fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, 
                 spec: payload.spec.clone(),
             };
             let what = format!("{} {}", kind.as_str(), payload.spec.name);
-            missing.push((id, what, Change::CreatePayload(create)));
+            missing.push((id.as_str(), what, Change::CreatePayload(create)));
         }
     }
     missing

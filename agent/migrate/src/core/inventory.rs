@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_model::{NodeId, ServiceId, TaskId};
 
 /// The names of the local volumes of each host, by node id.
-pub type HostVolumes = BTreeMap<String, BTreeSet<String>>;
+pub type HostVolumes = BTreeMap<NodeId, BTreeSet<String>>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
@@ -20,8 +21,8 @@ pub struct Inventory {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TaskContainer {
-    pub task_id: String,
-    pub service_id: String,
+    pub task_id: TaskId,
+    pub service_id: ServiceId,
     pub service_name: String,
     pub is_running: bool,
     pub image_id: String,

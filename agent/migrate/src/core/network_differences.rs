@@ -31,7 +31,7 @@ pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
 
 fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator<Item = &'static str> {
     let container = &service.spec.task.container;
-    let is_overlay = |id: &String| {
+    let is_overlay = |id: &NetworkId| {
         state
             .networks
             .get(id)

@@ -153,7 +153,7 @@ fn pins(state: &ClusterState, service: &Service, verb: &str) -> String {
     pins.into_iter().map(text).collect()
 }
 
-fn host<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {
+fn host<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> &'a str {
     state.nodes.get(node_id).map_or(node_id, |node| node_name(node))
 }
 

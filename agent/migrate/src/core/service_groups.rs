@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use skep_model::ServiceId;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -16,7 +17,7 @@ pub struct Group {
     /// The names of the overlay networks.
     pub networks: BTreeSet<String>,
     /// The ids of the services.
-    pub services: BTreeSet<String>,
+    pub services: BTreeSet<ServiceId>,
 }
 
 impl Group {

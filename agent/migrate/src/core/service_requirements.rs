@@ -115,8 +115,8 @@ pub fn may_overlap(spec: &ServiceSpec) -> bool {
 
 /// Returns the ids of the services that run in both swarms throughout the migration. Each task runs in the
 /// swarm that its host belongs to.
-pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
-    let follows_hosts = |id: &String| {
+pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<ServiceId> {
+    let follows_hosts = |id: &ServiceId| {
         let spec = &state.services[id].spec;
         is_global(spec) && may_overlap(spec)
     };
@@ -128,7 +128,7 @@ pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
 
 /// Returns the ids of the nodes that hold data which the service still needs. `state` is the translated
 /// swarm, and `tasks` are its old tasks.
-pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
+pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<NodeId> {
     let spec = &service.spec;
     let has_data = has_host_data(spec);
     let running = tasks

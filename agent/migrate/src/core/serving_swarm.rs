@@ -18,15 +18,14 @@ use super::service_groups::groups;
 use super::service_requirements::{can_run_on, in_both_swarms, is_global};
 use super::swarmkit::{OldService, OldSwarm, OldTask};
 
-type Ids = BTreeSet<String>;
 /// Maps each service id to the ids of the nodes on which the service has a running task.
-pub type ServiceNodes = BTreeMap<String, Ids>;
+pub type ServiceNodes = BTreeMap<ServiceId, BTreeSet<NodeId>>;
 
 /// One of the two swarms: Docker Swarm or Skep.
 pub struct Side<'a> {
     pub state: &'a ClusterState,
     /// The nodes that are active in this swarm, and are not about to leave it.
-    pub hosts: Ids,
+    pub hosts: BTreeSet<NodeId>,
     pub service_nodes: ServiceNodes,
 }
 
@@ -46,7 +45,7 @@ pub fn service_nodes_in_skep(state: &ClusterState) -> ServiceNodes {
     group_by_service(running.map(|task| (&task.service_id, &task.node_id)))
 }
 
-fn group_by_service<'a>(tasks: impl Iterator<Item = (&'a String, &'a String)>) -> ServiceNodes {
+fn group_by_service<'a>(tasks: impl Iterator<Item = (&'a ServiceId, &'a NodeId)>) -> ServiceNodes {
     let mut nodes = ServiceNodes::new();
     for (service_id, node_id) in tasks {
         nodes
@@ -64,7 +63,7 @@ fn is_running(task: &Task) -> bool {
 /// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in
 /// Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs,
 /// unassigned tasks are ignored, because they may be waiting for more hosts.
-pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Option<String> {
+pub fn not_running(skep: &ClusterState, id: &ServiceId, before: &ServiceNodes) -> Option<String> {
     let service = skep.services.get(id)?;
     let ran_on = before.get(id)?;
     let spec = &service.spec;
@@ -103,22 +102,24 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Opti
 /// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded
 /// only by the hosts that served it according to `before`.
 pub fn forwarding_table(
-    addresses: &BTreeMap<String, Ipv4Addr>,
+    addresses: &BTreeMap<NodeId, Ipv4Addr>,
     docker: &Side,
     skep: &Side,
     before: &ServiceNodes,
 ) -> ForwardingTable {
     let both = in_both_swarms(docker.state);
-    let all_nodes = Ids::from_iter(addresses.keys().cloned());
-    let has_taken_over =
-        |id: &String| skep.state.services.contains_key(id) && not_running(skep.state, id, before).is_none();
+    let all_nodes = BTreeSet::from_iter(addresses.keys().cloned());
+    let has_taken_over = |id: &ServiceId| {
+        skep.state.services.contains_key(id) && not_running(skep.state, id, before).is_none()
+    };
     let staying = groups(docker.state).into_iter().map(|group| group.services);
-    let staying: Ids = staying
+    let staying: BTreeSet<ServiceId> = staying
         .filter(|ids| !ids.iter().all(has_taken_over))
         .flatten()
         .collect();
-    let all: BTreeSet<&String> = staying.iter().chain(skep.state.services.keys()).collect();
-    let addresses_of = |ids: &Ids| ids.iter().filter_map(|id| addresses.get(id).copied()).collect();
+    let all: BTreeSet<&ServiceId> = staying.iter().chain(skep.state.services.keys()).collect();
+    let addresses_of =
+        |ids: &BTreeSet<NodeId>| ids.iter().filter_map(|id| addresses.get(id).copied()).collect();
     let mut ports: Vec<ForwardedPort> = Vec::new();
     for id in all {
         let side = if staying.contains(id) { docker } else { skep };
@@ -132,7 +133,7 @@ pub fn forwarding_table(
         let mut forwarded = forwardable_ports(side.state, service);
         forwarded.retain(|port| port.needs_address || !must_not_hide);
         for port in forwarded {
-            let to: Ids = sides.iter().flat_map(|side| side.serving(id, &port)).collect();
+            let to: BTreeSet<NodeId> = sides.iter().flat_map(|side| side.serving(id, &port)).collect();
             let from = if port.needs_address {
                 before.get(id)
             } else {
@@ -145,7 +146,7 @@ pub fn forwarding_table(
             });
         }
     }
-    let named = |service: &Arc<Service>| (service.spec.name.clone(), service.id.clone());
+    let named = |service: &Arc<Service>| (service.spec.name.clone(), service.id.to_string());
     ForwardingTable {
         hosts: addresses.values().copied().collect(),
         ports: resolve_conflicts(&ports),
@@ -156,11 +157,11 @@ pub fn forwarding_table(
 
 impl Side<'_> {
     /// Returns the nodes of this swarm that serve a port of the service.
-    fn serving(&self, id: &str, port: &ForwardedPort) -> Ids {
+    fn serving(&self, id: &ServiceId, port: &ForwardedPort) -> BTreeSet<NodeId> {
         match self.service_nodes.get(id) {
             Some(nodes) if port.needs_address => nodes & &self.hosts,
             Some(_) => self.hosts.clone(),
-            None => Ids::new(),
+            None => BTreeSet::new(),
         }
     }
 }

@@ -15,8 +15,6 @@ use super::service_groups::{Group, groups};
 use super::service_requirements::{can_run_on, data_hosts, in_both_swarms, may_overlap};
 use super::swarmkit::OldTask;
 
-type Ids = BTreeSet<String>;
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The groups start in Skep, and are removed from Docker Swarm once they run there. They have no
@@ -24,7 +22,10 @@ pub enum Step {
     Overlap(Vec<Group>),
     /// The groups stop in Docker Swarm, the hosts (node ids) switch to Skep, and the groups start in Skep.
     /// Either list may be empty.
-    Switch { hosts: Ids, groups: Vec<Group> },
+    Switch {
+        hosts: BTreeSet<NodeId>,
+        groups: Vec<Group>,
+    },
 }
 
 /// The progress of a migration.
@@ -35,11 +36,11 @@ pub struct MigrationState<'a> {
     /// All nodes, with their roles and availability as they would be without the migration.
     pub nodes: Vec<Node>,
     /// The nodes that are in Skep.
-    pub migrated: Ids,
+    pub migrated: BTreeSet<NodeId>,
     /// The ids of the services that Skep has.
-    pub imported: Ids,
+    pub imported: BTreeSet<ServiceId>,
     /// The manager that runs the command.
-    pub last_node: String,
+    pub last_node: NodeId,
 }
 
 impl MigrationState<'_> {
@@ -64,7 +65,7 @@ impl MigrationState<'_> {
                 steps.push(Step::Overlap(overlapping));
             }
             steps.extend(stopping.into_iter().map(|group| Step::Switch {
-                hosts: Ids::new(),
+                hosts: BTreeSet::new(),
                 groups: vec![group],
             }));
             steps.push(Step::Switch {
@@ -79,7 +80,7 @@ impl MigrationState<'_> {
     }
 
     /// Returns the groups that Docker Swarm cannot run once these hosts have left too.
-    pub fn leaving_with(&self, hosts: &Ids) -> Vec<Group> {
+    pub fn leaving_with(&self, hosts: &BTreeSet<NodeId>) -> Vec<Group> {
         let mut groups = self.groups();
         let gone = hosts | &self.migrated;
         groups.retain(|group| !self.can_stay(group, &gone));
@@ -87,7 +88,7 @@ impl MigrationState<'_> {
     }
 
     /// The nodes that have data of the group.
-    pub fn data_hosts(&self, group: &Group) -> Ids {
+    pub fn data_hosts(&self, group: &Group) -> BTreeSet<NodeId> {
         let hosts = |service| data_hosts(service, self.state, self.tasks);
         self.services(group).flat_map(hosts).collect()
     }
@@ -97,7 +98,7 @@ impl MigrationState<'_> {
     }
 
     /// The host names of these nodes, for users.
-    pub fn names(&self, ids: &Ids) -> String {
+    pub fn names(&self, ids: &BTreeSet<NodeId>) -> String {
         let nodes = self.nodes.iter().filter(|node| ids.contains(&node.id));
         let mut names: Vec<&str> = nodes.map(node_name).collect();
         names.sort_unstable();
@@ -112,7 +113,7 @@ impl MigrationState<'_> {
     }
 
     /// Returns the nodes that are not in `moved`, in migration order.
-    fn pending_nodes(&self, moved: &Ids) -> Vec<&Node> {
+    fn pending_nodes(&self, moved: &BTreeSet<NodeId>) -> Vec<&Node> {
         let mut nodes: Vec<&Node> = self
             .nodes
             .iter()
@@ -123,7 +124,12 @@ impl MigrationState<'_> {
     }
 
     /// Returns the nodes that will be in Skep after the next batch of hosts is migrated.
-    fn after_next_batch(&self, moved: &Ids, groups: &[Group], first: Option<&str>) -> Ids {
+    fn after_next_batch(
+        &self,
+        moved: &BTreeSet<NodeId>,
+        groups: &[Group],
+        first: Option<&str>,
+    ) -> BTreeSet<NodeId> {
         let waiting = self.pending_nodes(moved);
         let choices = waiting.iter().map(|node| {
             let after = self.with_required_nodes(moved, &node.id, groups);
@@ -146,9 +152,14 @@ impl MigrationState<'_> {
     }
 
     /// Adds `id` to `moved`, and then adds more nodes until every group can run in one of the two swarms.
-    fn with_required_nodes(&self, moved: &Ids, id: &str, groups: &[Group]) -> Ids {
+    fn with_required_nodes(
+        &self,
+        moved: &BTreeSet<NodeId>,
+        id: &NodeId,
+        groups: &[Group],
+    ) -> BTreeSet<NodeId> {
         let mut after = moved.clone();
-        let mut next = Some(id.to_string());
+        let mut next = Some(id.clone());
         while let Some(id) = next {
             if id == self.last_node {
                 return self.nodes.iter().map(|node| node.id.clone()).collect();
@@ -161,10 +172,10 @@ impl MigrationState<'_> {
     }
 
     /// Whether Docker Swarm can run the group without the nodes `gone`.
-    fn can_stay(&self, group: &Group, gone: &Ids) -> bool {
+    fn can_stay(&self, group: &Group, gone: &BTreeSet<NodeId>) -> bool {
         let keeps_a_host = |service: &Service| {
             let hosts = self.nodes.iter().filter(|node| can_run_on(&service.spec, node));
-            let hosts: Ids = hosts.map(|node| node.id.clone()).collect();
+            let hosts: BTreeSet<NodeId> = hosts.map(|node| node.id.clone()).collect();
             hosts.is_empty() || !hosts.is_subset(gone)
         };
         !gone.contains(&self.last_node)
@@ -173,7 +184,7 @@ impl MigrationState<'_> {
     }
 
     /// Returns a node that Skep needs in addition to `moved` to run the group.
-    fn missing_node(&self, group: &Group, moved: &Ids) -> Option<String> {
+    fn missing_node(&self, group: &Group, moved: &BTreeSet<NodeId>) -> Option<NodeId> {
         let waiting = self.pending_nodes(moved);
         let data = self.data_hosts(group);
         let for_service = |service: &Service| {
@@ -191,7 +202,7 @@ impl MigrationState<'_> {
 
     /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former
     /// worker manages Skep's swarm. As a manager, it does not meet the constraint `node.role==worker`.
-    fn has_host(&self, spec: &ServiceSpec, moved: &Ids) -> bool {
+    fn has_host(&self, spec: &ServiceSpec, moved: &BTreeSet<NodeId>) -> bool {
         let nodes = || self.nodes.iter().filter(|node| moved.contains(&node.id));
         let hosts: Vec<&Node> = nodes().filter(|node| can_run_on(spec, node)).collect();
         match hosts.as_slice() {

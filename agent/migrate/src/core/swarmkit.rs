@@ -29,7 +29,7 @@ pub struct OldSwarm {
     /// The cluster object. It has the unlock key, but no other keys, certificates or tokens.
     pub cluster: Cluster,
     /// The id of the manager whose files were read; empty if unknown.
-    pub read_from: String,
+    pub read_from: NodeId,
     /// The time of the newest change in the files.
     pub last_changed_at: Timestamp,
     pub nodes: Vec<Node>,
@@ -46,7 +46,7 @@ pub struct OldSwarm {
 impl OldSwarm {
     pub fn read(store: &Store) -> OldSwarm {
         let mut old = OldSwarm {
-            read_from: store.node_id.clone(),
+            read_from: store.node_id.clone().into(),
             ..OldSwarm::default()
         };
         for text in &store.warnings {

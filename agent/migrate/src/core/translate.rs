@@ -160,7 +160,7 @@ impl Builder<'_> {
         let local_node = old.nodes.iter().find(|node| node.id == *local_id);
         // A placeholder ingress network. It is removed right away, and the old swarm's ingress network
         // replaces it.
-        let id = "ingress".to_string();
+        let id = NetworkId::from("ingress");
         let init = InitCluster {
             cluster,
             node: ready_node(local_node.unwrap_or(&new_host), Role::Manager),

@@ -93,7 +93,7 @@ mod tests {
         assert!(parcel.load().unwrap().is_none());
         let backup = Backup {
             created_at: 1,
-            node_id: "swordfish".to_string(),
+            node_id: "swordfish".into(),
             state: Default::default(),
         };
         parcel.store(&backup).unwrap();

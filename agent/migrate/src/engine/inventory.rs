@@ -70,8 +70,8 @@ pub fn task(container: &Value) -> Option<TaskContainer> {
         Some((text(&mount["Destination"]), text(source)))
     };
     Some(TaskContainer {
-        task_id: labels[label::TASK_ID].as_str()?.to_string(),
-        service_id: labels[label::SERVICE_ID].as_str()?.to_string(),
+        task_id: labels[label::TASK_ID].as_str()?.into(),
+        service_id: labels[label::SERVICE_ID].as_str()?.into(),
         service_name: text(&labels[label::SERVICE_NAME]),
         is_running: matches!(container["State"].as_str(), Some("running" | "paused")),
         image_id: text(&container["ImageID"]),

@@ -23,6 +23,7 @@ pub mod serve;
 mod step;
 mod undo;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -31,7 +32,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use skep_client::prompt::confirm;
 use skep_host::say;
-use skep_model::{Node, NodeState, TaskState};
+use skep_model::{Node, NodeId, NodeState, ServiceId, TaskState};
 use skep_orchestrator::state::node_name;
 
 use self::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
@@ -40,7 +41,7 @@ use self::protocol::{HostRequest, Swarm};
 use skep_client::json::{list, text};
 use skep_host::docker_socket::engine_socket;
 
-use self::progress_record::{Host, Ids, Phase};
+use self::progress_record::{Host, Phase};
 use self::step::first_not_running;
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
@@ -99,7 +100,7 @@ async fn open(
         before: Counts::from_swarm(&old),
         baseline: Default::default(),
         service_nodes: Default::default(),
-        moved: Ids::new(),
+        moved: BTreeSet::new(),
         phase: Phase::BetweenSteps,
     };
     record.local_host()?;
@@ -133,8 +134,8 @@ async fn list_hosts(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = listed.context(
         "the Docker swarm does not respond. A swarm that no longer works needs `skep migrate rescue`",
     )?;
-    let address = |id: &str| -> Option<IpAddr> {
-        let node = list(&listed).iter().find(|node| node["ID"] == id)?;
+    let address = |id: &NodeId| -> Option<IpAddr> {
+        let node = list(&listed).iter().find(|node| node["ID"] == id.as_str())?;
         let manager_address = text(&node["ManagerStatus"]["Addr"]).parse::<SocketAddr>().ok();
         manager_address
             .map(|address| address.ip())
@@ -308,9 +309,9 @@ pub async fn run(
 
 /// Fails if a service that cannot be migrated may have data on one of `hosts`. The plan does not track that
 /// service's data, so a drain could restart the service on an empty volume.
-fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
+fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &BTreeSet<NodeId>) -> anyhow::Result<()> {
     let old = &observed.old;
-    let is_safe = |id: &String| {
+    let is_safe = |id: &ServiceId| {
         let has_no_data = old
             .services
             .iter()
@@ -324,7 +325,7 @@ fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::
         .iter()
         .filter(runs_on_hosts)
         .filter(|task| !is_safe(&task.service_id));
-    match tasks.find_map(|task| old.titles.get(&task.service_id)) {
+    match tasks.find_map(|task| old.titles.get(task.service_id.as_str())) {
         Some(title) => bail!(
             "the {title} is left behind, and may have data on a host that moves next: remove it, or scale it to 0"
         ),
@@ -374,7 +375,7 @@ async fn run_steps(
             groups
                 .into_iter()
                 .flat_map(|group| group.services)
-                .collect::<Ids>()
+                .collect::<BTreeSet<ServiceId>>()
         };
         match step {
             Step::Overlap(groups) => migrator.overlap(&observed, &ids(groups)).await?,
@@ -407,7 +408,7 @@ fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
 }
 
 fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result<()> {
-    let (recorded, current): (Ids, Ids) = (
+    let (recorded, current): (BTreeSet<NodeId>, BTreeSet<NodeId>) = (
         record.hosts.iter().map(|host| host.id.clone()).collect(),
         old.nodes.iter().map(|node| node.id.clone()).collect(),
     );

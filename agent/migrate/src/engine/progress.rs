@@ -151,7 +151,8 @@ fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
     let address = leader.map_or("MANAGER".to_string(), |node| text(&node["ManagerStatus"]["Addr"]));
     let line = |node: &Value| {
         let role = node["AwaitedAs"].as_str()?;
-        let token = unmigrated_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
+        let token =
+            unmigrated_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]).into());
         let name = text(&node["Description"]["Hostname"]);
         let id = text(&node["ID"]);
         let seen_at = text(&node["Status"]["Addr"]);

@@ -237,7 +237,7 @@ impl SwarmReader {
         }
         let options = TranslateOptions {
             keys: new_keys()?,
-            node_id: local_node.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
+            node_id: local_node.map_or_else(|| object_id(rand::random()).into(), |node| node.id.clone()),
             allowed,
             firewalls: self.firewalls.clone(),
             volumes: self.volumes.clone(),

@@ -36,7 +36,7 @@ fn with_mount(mount: Mount) -> OldSwarm {
 }
 
 fn id(old: &OldSwarm, host: &str) -> String {
-    node_named(old, host).unwrap().id.clone()
+    node_named(old, host).unwrap().id.to_string()
 }
 
 fn admit(state: &mut ClusterState, old: &OldSwarm, host: &str) {
@@ -89,7 +89,7 @@ fn a_task_with_any_data_starts_on_its_paused_host() {
         let old = with_mount(mount.clone());
         let full = migrate_on(&old, "host1").backup.state;
         let hosts = data_hosts(full.service_named("far").unwrap(), &full, &old.tasks);
-        assert_eq!(hosts, BTreeSet::from([id(&old, "host4")]), "{mount:?}");
+        assert_eq!(hosts, BTreeSet::from([id(&old, "host4").into()]), "{mount:?}");
         let mut stepwise = without_services(&full);
         let ids = full.services.keys().cloned().collect();
         for change in import(&full, &stepwise, &ids, ImportScope::Needed)
@@ -221,7 +221,7 @@ fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, 
     for (host, volume) in volumes {
         start
             .volumes
-            .entry(id(&old, host))
+            .entry(id(&old, host).into())
             .or_default()
             .insert(volume.to_string());
     }
@@ -230,7 +230,12 @@ fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, 
     for host in ["host2", "host4"] {
         admit(&mut state, &old, host);
     }
-    state.services.edit(&old.services[0].id).unwrap().spec.mode = mode(replicas);
+    state
+        .services
+        .edit(old.services[0].id.as_str())
+        .unwrap()
+        .spec
+        .mode = mode(replicas);
     (
         crate::core::loss_notes::lines(&notes.uncertainties).concat(),
         settle(&mut state),

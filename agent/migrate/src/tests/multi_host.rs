@@ -15,8 +15,8 @@ use crate::core::serving_swarm::{ServiceNodes, Side, forwarding_table, not_runni
 use crate::core::steps::{MigrationState, Step};
 use crate::core::swarmkit::{OldService, OldTask};
 
-fn ids(text: &str) -> BTreeSet<String> {
-    text.split_whitespace().map(String::from).collect()
+fn ids<'a, Id: From<&'a str> + Ord>(text: &'a str) -> BTreeSet<Id> {
+    text.split_whitespace().map(Id::from).collect()
 }
 
 /// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is
@@ -24,9 +24,9 @@ fn ids(text: &str) -> BTreeSet<String> {
 fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
     let mut state = ClusterState::default();
     let mut tasks = Vec::new();
-    for id in ids("m1 m2 w1 w2 w3") {
+    for id in ids::<String>("m1 m2 w1 w2 w3") {
         let mut node = Node {
-            id: id.clone(),
+            id: id.clone().into(),
             ..Node::default()
         };
         node.spec.name.clone_from(&id);
@@ -36,13 +36,13 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
             Role::Worker
         });
         node.set_state(NodeState::Ready);
-        state.nodes.insert(id, Arc::new(node));
+        state.nodes.insert(id.into(), Arc::new(node));
     }
     for line in services {
         let mut words = line.split(' ');
         let id = words.next().unwrap().to_string();
         let mut service = Service {
-            id: id.clone(),
+            id: id.clone().into(),
             ..Service::default()
         };
         let spec = &mut service.spec;
@@ -70,7 +70,7 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
                 ("data", host) => {
                     spec.task.container.mounts.push(volume.clone());
                     tasks.push(OldTask {
-                        service_id: id.clone(),
+                        service_id: id.clone().into(),
                         node_id: host.into(),
                         ..OldTask::default()
                     });
@@ -93,7 +93,7 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
                     .push(word.into()),
             }
         }
-        state.services.insert(id, Arc::new(service));
+        state.services.insert(id.into(), Arc::new(service));
     }
     (state, tasks)
 }
@@ -107,7 +107,7 @@ fn steps(services: &[&str], first: Option<&str>) -> String {
         nodes: state.nodes.values().map(|node| Node::clone(node)).collect(),
         migrated: ids(""),
         imported: ids(""),
-        last_node: "m1".to_string(),
+        last_node: "m1".into(),
     };
     let text = |step: Step| {
         let (head, groups) = match step {
@@ -165,7 +165,7 @@ fn a_service_moves_before_its_last_host_does() {
 fn ports_are_forwarded_to_swarm_running_entire_group() {
     let (docker, _) = swarm(&["web stack:s mesh:80", "api stack:s", "db host:5432"]);
     let placements = |pairs: &[(&str, &str)]| {
-        ServiceNodes::from_iter(pairs.iter().map(|(id, hosts)| (id.to_string(), ids(hosts))))
+        ServiceNodes::from_iter(pairs.iter().map(|(id, hosts)| ((*id).into(), ids(hosts))))
     };
     let before = placements(&[("web", "m1"), ("api", "m1"), ("db", "w2 m2")]);
     let addresses = BTreeMap::from_iter(
@@ -179,12 +179,12 @@ fn ports_are_forwarded_to_swarm_running_entire_group() {
         let (mut skep, _) = swarm(&["web stack:s mesh:80", "api stack:s"]);
         for id in running {
             let mut task = Task {
-                service_id: id.to_string(),
+                service_id: (*id).into(),
                 node_id: "w1".into(),
                 ..Task::default()
             };
             task.status.set_state(TaskState::Running);
-            skep.tasks.insert(id.to_string(), Arc::new(task));
+            skep.tasks.insert((*id).into(), Arc::new(task));
         }
         let docker = Side {
             state: &docker,
@@ -217,7 +217,7 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
         let old = Recording::new(engine, "three").old();
         let mut full = migrate_on(&old, "host1").backup.state;
         let mut state = without_services(&full);
-        let all: BTreeSet<String> = full.services.keys().cloned().collect();
+        let all: BTreeSet<ServiceId> = full.services.keys().cloned().collect();
         for (id, rest) in all
             .iter()
             .map(|id| (ids(id), ImportScope::Needed))
@@ -252,7 +252,7 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
         assert!(kept(&state) == kept(&full));
         let mut again = full.clone();
         let mut service = again.services.edit(full.services.keys().next().unwrap()).unwrap();
-        service.id = "deployed again".to_string();
+        service.id = "deployed again".into();
         let refusal = ImportError::OnBothSides(service.spec.name.clone());
         drop(service);
         assert_eq!(
@@ -269,8 +269,8 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
     let web = skep.service_named("web").unwrap();
     let before = ServiceNodes::from([(web.id.clone(), ids("w1"))]);
     let task = |state: TaskState, desired_state, err: &str| OldTask {
-        service_id: "new".to_string(),
-        node_id: "w1".to_string(),
+        service_id: "new".into(),
+        node_id: "w1".into(),
         desired_state,
         status: TaskStatus {
             state: state.into(),
@@ -281,7 +281,7 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
     };
     let missing = |tasks: &[OldTask], before: &ServiceNodes| {
         let service = OldService {
-            id: "new".to_string(),
+            id: "new".into(),
             spec: web.spec.clone(),
             ..OldService::default()
         };
@@ -292,7 +292,7 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
         };
         let last = Backup {
             state: skep.clone(),
-            node_id: String::new(),
+            node_id: NodeId::new(),
             created_at: 0,
         };
         not_running_after_undo(&docker, &last, before)

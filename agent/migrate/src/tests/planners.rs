@@ -55,7 +55,7 @@ pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
 
 pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<Rejection> {
     let node = Node {
-        id: id.to_string(),
+        id: id.into(),
         imported_role: awaited_as.map(i32::from),
         description: state.nodes[id].description.clone(),
         max_level: feature_level::LATEST,
@@ -66,7 +66,7 @@ pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Opt
 
 pub fn open_session(state: &mut ClusterState, id: &str) {
     let report = ReportNode {
-        id: id.to_string(),
+        id: id.into(),
         state: Some(NodeState::Ready.into()),
         ..ReportNode::default()
     };
@@ -128,14 +128,14 @@ fn a_dead_node_with_the_name_of_a_newer_node_is_not_awaited() {
     let mut old = Recording::new("debian-12", "three").old();
     let living = node_named(&old, "host4").unwrap().clone();
     old.nodes.push(Node {
-        id: "dead".to_string(),
+        id: "dead".into(),
         state: NodeState::Down.into(),
         ..living.clone()
     });
     let nodes = migrate_on(&old, "host1").backup.state.nodes;
     assert!(nodes.contains_key(&living.id) && !nodes.contains_key("dead"));
     for task in old.tasks.iter_mut().filter(|task| task.node_id == living.id) {
-        task.node_id = "dead".to_string();
+        task.node_id = "dead".into();
     }
     assert!(
         migrate_on(&old, "host1").backup.state.nodes.contains_key("dead"),

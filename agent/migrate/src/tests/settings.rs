@@ -318,7 +318,7 @@ fn subnet_conflict_keeps_network_in_use() {
         .find(|network| network.spec.name == "shared")
         .unwrap()
         .clone();
-    (unused.id, unused.spec.name) = ("0".to_string(), "unused".to_string());
+    (unused.id, unused.spec.name) = ("0".into(), "unused".to_string());
     old.networks.insert(0, unused);
     let state = migrate_on(&old, "host1").backup.state;
     assert!(state.network_named("shared").is_some() && state.network_named("unused").is_none());

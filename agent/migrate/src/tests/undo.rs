@@ -24,7 +24,7 @@ fn steps(difference: &Difference) -> Vec<String> {
     difference.steps.iter().map(Step::to_string).collect()
 }
 
-fn service<'a>(state: &'a mut ClusterState, name: &str) -> Edit<'a, Service> {
+fn service<'a>(state: &'a mut ClusterState, name: &str) -> Edit<'a, Service, ServiceId> {
     let id = state.service_named(name).unwrap().id.clone();
     state.services.edit(&id).unwrap()
 }
@@ -170,7 +170,7 @@ fn a_service_stays_with_its_volume_and_its_node() {
         .iter_mut()
         .find(|node| node.spec.availability() == Availability::Pause)
         .unwrap();
-    let id = std::mem::replace(&mut host4.id, "joined-again".to_string());
+    let id = std::mem::replace(&mut host4.id, "joined-again".into());
     service(&mut skep, "blog_app")
         .spec
         .task
@@ -200,7 +200,7 @@ fn skep_only_features_are_reported_and_not_written() {
     let mut gateway = service(&mut skep, "blog_app").clone();
     gateway.spec.name = "skep-gateway".to_string();
     gateway.spec.task.container.image = skep_orchestrator::gateway::IMAGE.to_string();
-    skep.services.insert("gateway".to_string(), Arc::new(gateway));
+    skep.services.insert("gateway".into(), Arc::new(gateway));
     let cluster = Arc::make_mut(skep.cluster.as_mut().unwrap());
     cluster
         .spec

@@ -10,7 +10,7 @@ use skep_docker::engine::create::label;
 use skep_host::error_format::chain;
 use skep_host::io::cgroup::mounts;
 use skep_manager::Manager;
-use skep_model::TaskAssignment;
+use skep_model::{NodeId, TaskAssignment};
 use skep_network::Driver;
 use skep_network::core::links::{TUNNEL_NAME, VXLAN_NAME};
 use skep_orchestrator::state::ClusterState;
@@ -152,21 +152,21 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
             image: task.spec.container.image.clone(),
             labels: labels(task, &context.node_id),
             started_at: status.timestamp / 1_000_000_000,
-            usage: measure.tasks.remove(&task.id)?,
-            memory: memory.get(&task.id).copied().unwrap_or_default(),
+            usage: measure.tasks.remove(task.id.as_str())?,
+            memory: memory.get(task.id.as_str()).copied().unwrap_or_default(),
         })
     });
     (containers.collect(), host)
 }
 
 /// Rebuilds the labels of the task's container.
-fn labels(task: &TaskAssignment, node_id: &str) -> BTreeMap<String, String> {
+fn labels(task: &TaskAssignment, node_id: &NodeId) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
     let system = [
-        (label::TASK_ID, task.id.clone()),
+        (label::TASK_ID, task.id.to_string()),
         (label::TASK_NAME, task.name(node_id)),
         (label::NODE_ID, node_id.to_string()),
-        (label::SERVICE_ID, task.service_id.clone()),
+        (label::SERVICE_ID, task.service_id.to_string()),
         (label::SERVICE_NAME, task.service.name.clone()),
     ];
     labels.extend(system.map(|(name, value)| (name.to_string(), value)));

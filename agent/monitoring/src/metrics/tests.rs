@@ -143,7 +143,7 @@ fn node_metrics_match_golden() {
 
 fn state() -> ClusterState {
     let node = |number: u64, hostname: &str| Node {
-        id: format!("node{number}aaaaaaaa"),
+        id: format!("node{number}aaaaaaaa").into(),
         raft_id: number,
         manager_address: "192.0.2.1:2377".to_string(),
         state: NodeState::Ready as i32,
@@ -154,7 +154,7 @@ fn state() -> ClusterState {
         ..Node::default()
     };
     let mut service = Service {
-        id: "s".to_string(),
+        id: "s".into(),
         update_status: Some(UpdateStatus {
             state: "paused".to_string(),
             started_at: Some(1_700_000_000_000_000_000),
@@ -173,29 +173,29 @@ fn state() -> ClusterState {
             .map(|node| (node.id.clone(), Arc::new(node)))
             .into_iter()
             .collect(),
-        services: [("s".to_string(), Arc::new(service))].into_iter().collect(),
+        services: [("s".into(), Arc::new(service))].into_iter().collect(),
         ..ClusterState::default()
     }
 }
 
 fn with_task(state: &mut ClusterState, id: &str, is: TaskState) {
     let task = Task {
-        id: id.to_string(),
-        service_id: "s".to_string(),
+        id: id.into(),
+        service_id: "s".into(),
         status: TaskStatus {
             state: is as i32,
             ..TaskStatus::default()
         },
         ..Task::default()
     };
-    state.tasks.insert(id.to_string(), Arc::new(task));
+    state.tasks.insert(id.into(), Arc::new(task));
 }
 
 #[test]
 fn swarm_metrics_match_golden() {
     let mut state = state();
     let mut backup = Service {
-        id: "b".to_string(),
+        id: "b".into(),
         cron: Some(CronStatus::default()),
         update_status: Some(UpdateStatus {
             state: "updating".to_string(),
@@ -210,7 +210,7 @@ fn swarm_metrics_match_golden() {
     }));
     let schedule = ("skep.cron.schedule".to_string(), "@daily".to_string());
     backup.spec.labels.extend([schedule]);
-    state.services.insert("b".to_string(), Arc::new(backup));
+    state.services.insert("b".into(), Arc::new(backup));
     let mut failures = TaskFailures::default();
     with_task(&mut state, "old", TaskState::Failed);
     failures.update(&state);
@@ -305,7 +305,7 @@ fn cadvisor_metrics_match_golden() {
 #[test]
 fn only_swarm_members_may_scrape() {
     let peer = |id: &str, underlay: &str| PeerAssignment {
-        node_id: id.to_string(),
+        node_id: id.into(),
         hostname: id.to_string(),
         underlay: underlay.to_string(),
         ..PeerAssignment::default()
@@ -320,7 +320,7 @@ fn only_swarm_members_may_scrape() {
     };
     let managers = SwarmAssignment {
         manager_ids: vec![ManagerId {
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             raft_id: 1,
         }],
         ..SwarmAssignment::default()

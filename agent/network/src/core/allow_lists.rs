@@ -249,7 +249,7 @@ mod tests {
             ..Default::default()
         };
         Assignments::single(TaskAssignment {
-            id: id.to_string(),
+            id: id.into(),
             desired_state: state as i32,
             ports: vec![port],
             allowed: allowed.iter().map(|text| text.parse().unwrap()).collect(),

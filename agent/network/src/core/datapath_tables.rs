@@ -17,7 +17,7 @@ use skep_ebpf_loader::{
 };
 use skep_model::{
     Address, Assignments, EndpointAssignment, IngressMode, IpamConfig, MTU_OPTION, NetworkAssignment,
-    PortConfig, PublishMode, PublishedServiceAssignment, parse_ip, v4, v6,
+    NetworkId, PortConfig, PublishMode, PublishedServiceAssignment, parse_ip, v4, v6,
 };
 use skep_orchestrator::network::ingress_ipv6;
 
@@ -186,14 +186,12 @@ pub fn task_hash(task_id: &str) -> u64 {
 }
 
 /// The overlay networks by id. The data plane does not handle other networks.
-pub fn networks(assignments: &Assignments) -> BTreeMap<&str, &NetworkAssignment> {
+pub fn networks(assignments: &Assignments) -> BTreeMap<&NetworkId, &NetworkAssignment> {
     let networks = assignments
         .networks
         .values()
         .filter(|network| !network.is_node_local());
-    networks
-        .map(|network| (network.network_id.as_str(), network))
-        .collect()
+    networks.map(|network| (&network.network_id, network)).collect()
 }
 
 /// Returns one data plane entry for each address family of the network.
@@ -283,7 +281,7 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
 
 fn endpoint_entries(
     inputs: &Inputs<'_>,
-    networks: &BTreeMap<&str, &NetworkAssignment>,
+    networks: &BTreeMap<&NetworkId, &NetworkAssignment>,
 ) -> Vec<EndpointEntry> {
     // Local endpoints come from the driver, not from the managers. A task's network must work before the
     // task's process starts, and before any manager knows that the task runs.
@@ -305,7 +303,7 @@ fn endpoint_entries(
     }
     let remote = inputs.assignments.endpoints.values();
     for endpoint in remote.filter(|endpoint| endpoint.node_index != inputs.self_index) {
-        let Some(network) = networks.get(endpoint.network_id.as_str()) else {
+        let Some(network) = networks.get(&endpoint.network_id) else {
             continue;
         };
         for address in endpoint.addresses.iter().map(|address| address.ip()) {
@@ -320,11 +318,14 @@ fn endpoint_entries(
     entries.into_values().collect()
 }
 
-fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssignment>) -> Vec<ServiceEntry> {
+fn service_entries(
+    inputs: &Inputs<'_>,
+    networks: &BTreeMap<&NetworkId, &NetworkAssignment>,
+) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
     let all = backends(inputs);
     for service in inputs.assignments.services.values() {
-        let Some(network) = networks.get(service.network_id.as_str()) else {
+        let Some(network) = networks.get(&service.network_id) else {
             continue;
         };
         let key = (service.service_id.as_str(), service.network_id.as_str());

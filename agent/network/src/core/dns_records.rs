@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use skep_dns::{Client, ContainerResolver, Egress, StartingTask, Table, Zone};
 use skep_model::{
-    Address, Assignments, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment,
-    ServiceAssignment, TaskState, WorkloadAssignment,
+    Address, Assignments, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment, NetworkId,
+    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
 };
 
 use crate::core::policy::{self, Isolation};
@@ -36,7 +36,7 @@ pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) 
     for network in assignments.networks.values().filter(|network| !network.ingress) {
         table
             .networks
-            .insert(network.network_id.clone(), builder.zone(network));
+            .insert(network.network_id.to_string(), builder.zone(network));
     }
     table.clients = builder.clients(namespaces);
     table
@@ -47,10 +47,10 @@ struct TableBuilder<'a> {
     assignments: &'a Assignments,
     containers: BTreeMap<String, Container<'a>>,
     /// The services on each network, by network id.
-    services: BTreeMap<&'a str, Vec<&'a ServiceAssignment>>,
+    services: BTreeMap<&'a NetworkId, Vec<&'a ServiceAssignment>>,
     /// The endpoints on each network, by network id. Draining endpoints are omitted, because names do not
     /// resolve to them.
-    endpoints: BTreeMap<&'a str, Vec<&'a EndpointAssignment>>,
+    endpoints: BTreeMap<&'a NetworkId, Vec<&'a EndpointAssignment>>,
 }
 
 /// A local container.
@@ -115,13 +115,13 @@ impl<'a> TableBuilder<'a> {
                 .map(|(alias, name)| (key(alias), key(name)));
             container
                 .links
-                .insert(attachment.network.network_id.clone(), links.collect());
+                .insert(attachment.network.network_id.to_string(), links.collect());
         }
-        let mut services: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        let mut services: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
         for service in assignments.services.values() {
             services.entry(&service.network_id).or_default().push(service);
         }
-        let mut endpoints: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        let mut endpoints: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
         for endpoint in assignments
             .endpoints
             .values()
@@ -142,14 +142,14 @@ impl<'a> TableBuilder<'a> {
             name: network.name.clone(),
             ..Zone::default()
         };
-        let id = network.network_id.as_str();
+        let id = &network.network_id;
         let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
-        let mut tasks: BTreeMap<&str, Vec<&EndpointAssignment>> = BTreeMap::new();
+        let mut tasks: BTreeMap<&ServiceId, Vec<&EndpointAssignment>> = BTreeMap::new();
         for endpoint in endpoints {
             tasks.entry(&endpoint.service_id).or_default().push(endpoint);
         }
         for service in self.services.get(id).into_iter().flatten() {
-            let service_tasks = tasks.remove(service.service_id.as_str()).unwrap_or_default();
+            let service_tasks = tasks.remove(&service.service_id).unwrap_or_default();
             add_service(&mut zone, service, &service_tasks);
         }
         for endpoint in endpoints {
@@ -209,7 +209,7 @@ impl<'a> TableBuilder<'a> {
                 networks: networks
                     .iter()
                     .filter(|network| !network.ingress && !network.is_node_local())
-                    .map(|network| network.network_id.clone())
+                    .map(|network| network.network_id.to_string())
                     .collect(),
                 internal_only,
                 service_id: container.service_id.to_string(),
@@ -272,7 +272,10 @@ fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment])
         for address in ips(&endpoint.addresses) {
             if starting.iter().all(|task| task.address != address) {
                 let service_id = endpoint.service_id.clone();
-                starting.push(StartingTask { service_id, address });
+                starting.push(StartingTask {
+                    service_id: service_id.into(),
+                    address,
+                });
             }
         }
     }

@@ -14,7 +14,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skep_docker::core::driver_protocol;
 use skep_docker::core::driver_protocol::{NETWORK_ID_OPTION, VNI_OPTION};
-use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, v4};
+use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, NetworkId, v4};
 
 use crate::core::host_ports::PortRecord;
 use crate::core::links::NAME_PREFIX;
@@ -52,7 +52,7 @@ pub struct DriverRecords {
     pub local_networks: BTreeMap<String, LocalNetworkRecord>,
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
     /// created on this node.
-    pub external_networks: BTreeMap<String, String>,
+    pub external_networks: BTreeMap<String, NetworkId>,
     /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
     /// The most recently assigned container number. All endpoints of a container share its number.
@@ -74,7 +74,7 @@ pub struct Bridges {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalNetworkRecord {
     /// The network's id in the swarm.
-    pub network_id: String,
+    pub network_id: NetworkId,
     pub vni: u32,
     /// The network's first subnet, in CIDR notation.
     pub subnet: String,
@@ -127,7 +127,7 @@ const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectedEndpoint {
     /// The network's id in the swarm.
-    pub network_id: String,
+    pub network_id: NetworkId,
     pub vni: u32,
     pub address: Ipv4Addr,
     pub address_v6: Option<Ipv6Addr>,
@@ -152,7 +152,7 @@ impl ConnectedEndpoint {
 #[derive(Debug, PartialEq, Eq)]
 pub struct JoinPlan {
     /// The network's id in the swarm.
-    pub network_id: String,
+    pub network_id: NetworkId,
     pub host_name: String,
     /// The name of the veth end that Docker moves into the container.
     pub container_name: String,
@@ -194,7 +194,7 @@ impl DriverRecords {
         };
         let gateway_text = gateway.split('/').next().unwrap_or_default();
         let record = LocalNetworkRecord {
-            network_id: network_id.clone(),
+            network_id: network_id.clone().into(),
             vni: vni.parse().map_err(|_| bad("VNI", vni))?,
             subnet: subnet(pool)?,
             more_subnets: pools.map(|data| subnet(&data.pool)).collect::<Result<_, _>>()?,
@@ -208,11 +208,11 @@ impl DriverRecords {
     }
 
     /// Forgets a network and its endpoints.
-    pub fn delete_network(&mut self, network_id: &str) {
-        self.local_networks.remove(network_id);
-        self.external_networks.remove(network_id);
+    pub fn delete_network(&mut self, engine_id: &str) {
+        self.local_networks.remove(engine_id);
+        self.external_networks.remove(engine_id);
         self.endpoints
-            .retain(|_, endpoint| endpoint.engine_network_id != network_id);
+            .retain(|_, endpoint| endpoint.engine_network_id != engine_id);
     }
 
     /// Creates an endpoint, if the swarm has assigned the endpoint's address to this node.
@@ -235,7 +235,7 @@ impl DriverRecords {
         let assigned = assigned_addresses(assignments, &local_network.network_id);
         let not_assigned = |address: &str| RequestError::NotAssigned {
             address: address.to_string(),
-            network: local_network.network_id.clone(),
+            network: local_network.network_id.to_string(),
         };
         let Some(address) = address.filter(|address| assigned.contains(&IpAddr::V4(*address))) else {
             return Err(not_assigned(&requested.address));
@@ -259,7 +259,10 @@ impl DriverRecords {
         });
         if taken {
             let network = local_network.network_id.clone();
-            return Err(RequestError::InUse { address, network });
+            return Err(RequestError::InUse {
+                address,
+                network: network.into(),
+            });
         }
         // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a
         // Leave for a container.
@@ -421,16 +424,16 @@ impl DriverRecords {
     }
 
     /// Maps the Engine's id of each local network to the swarm's id of that network.
-    pub fn local_network_ids(&self) -> BTreeMap<String, String> {
+    pub fn local_network_ids(&self) -> BTreeMap<String, NetworkId> {
         let networks = self.local_networks.iter();
         let networks = networks.map(|(id, network)| (id.clone(), network.network_id.clone()));
         networks.chain(self.external_networks.clone()).collect()
     }
 
-    fn local_network(&self, network_id: &str) -> Result<&LocalNetworkRecord, RequestError> {
+    fn local_network(&self, engine_id: &str) -> Result<&LocalNetworkRecord, RequestError> {
         self.local_networks
-            .get(network_id)
-            .ok_or_else(|| RequestError::UnknownNetwork(network_id.to_string()))
+            .get(engine_id)
+            .ok_or_else(|| RequestError::UnknownNetwork(engine_id.to_string()))
     }
 
     fn free_alias_index(&self) -> Option<u32> {
@@ -535,7 +538,7 @@ fn mac_text(address: Ipv4Addr) -> String {
 
 /// Whether the task with this address is also on a network in which the local Engine assigns the addresses.
 /// If so, the task's default route uses that network's gateway, as in Swarm.
-fn has_external_gateway(assignments: &Assignments, network_id: &str, address: Ipv4Addr) -> bool {
+fn has_external_gateway(assignments: &Assignments, network_id: &NetworkId, address: Ipv4Addr) -> bool {
     let is_this_endpoint = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)
     };
@@ -548,7 +551,7 @@ fn has_external_gateway(assignments: &Assignments, network_id: &str, address: Ip
 }
 
 /// The addresses that the swarm has assigned in this network to this node's tasks and attached containers.
-fn assigned_addresses(assignments: &Assignments, network_id: &str) -> BTreeSet<IpAddr> {
+fn assigned_addresses(assignments: &Assignments, network_id: &NetworkId) -> BTreeSet<IpAddr> {
     let from_tasks = assignments.tasks.values().flat_map(|task| &task.networks);
     let from_containers = assignments
         .attachments

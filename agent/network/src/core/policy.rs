@@ -9,8 +9,8 @@ use skep_ebpf_loader::{
     DropReason, MAX_PORT_RANGES, Policy, PortRange, RestrictedPort, RuleKey, ViolationKey, Workload,
 };
 use skep_model::{
-    Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkIsolation, PolicyViolation,
-    PublishMode, TaskAssignment, TaskState, WorkloadAssignment, v4,
+    Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkId, NetworkIsolation,
+    PolicyViolation, PublishMode, TaskAssignment, TaskState, WorkloadAssignment, v4,
 };
 use skep_orchestrator::labels::policy_rules::{self, Destination, Source, full_names};
 use skep_orchestrator::network::allow_list;
@@ -99,9 +99,7 @@ struct Endpoint<'a> {
 impl Endpoint<'_> {
     /// The flags that follow from the container's networks and egress rules.
     fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
-        let own = isolated
-            .get(self.network.network_id.as_str())
-            .map_or(0, Isolation::flag);
+        let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
         // All tasks with published ports share the ingress network, so it must not offer a way around rules.
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
             Some(owner) if owner.audit => Workload::ISOLATED_AUDIT,
@@ -122,13 +120,13 @@ impl Endpoint<'_> {
 }
 
 /// The isolated networks, by id.
-type IsolatedNetworks<'a> = BTreeMap<&'a str, Isolation>;
+type IsolatedNetworks<'a> = BTreeMap<&'a NetworkId, Isolation>;
 
 /// Compiles the policy for a node with these local endpoints.
 pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Policy {
     let networks = assignments.networks.values();
     let isolated: IsolatedNetworks<'_> = networks
-        .filter_map(|network| Some((network.network_id.as_str(), Isolation::of(network)?)))
+        .filter_map(|network| Some((&network.network_id, Isolation::of(network)?)))
         .collect();
     let endpoints = endpoints(assignments, locals, &isolated);
     // The data plane may still have rules for an endpoint without a known owner, and then needs its peers.
@@ -162,7 +160,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         let entry = compiled.entry((&owner.name, owner.is_container, endpoint.task.is_some()));
         let mut workload = *entry.or_insert_with(|| add_rules(&mut policy, owner));
         workload.flags |= endpoint.network_flags(&isolated);
-        let isolation = isolated.get(endpoint.network.network_id.as_str());
+        let isolation = isolated.get(&endpoint.network.network_id);
         if isolation.is_some_and(|isolation| isolation.proxies.contains(&workload.service)) {
             workload.flags |= Workload::PROXY;
         }
@@ -219,7 +217,7 @@ fn endpoints<'a>(
     }
     let mut by_container: BTreeMap<u32, u32> = BTreeMap::new();
     for local in locals.values() {
-        if let Some(isolation) = isolated.get(local.network_id.as_str()) {
+        if let Some(isolation) = isolated.get(&local.network_id) {
             *by_container.entry(local.container).or_default() |= isolation.flag();
         }
     }

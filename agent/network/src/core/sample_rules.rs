@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
 use skep_host::core::address::Interface;
-use skep_model::{Assignments, PortConfig, PublishMode, TaskAssignment};
+use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment};
 
 use crate::core::deny_list::{self, DenyTable, InstalledTable};
 use crate::core::driver_records::ConnectedEndpoint;
@@ -129,7 +129,7 @@ fn container() -> ConnectedEndpoint {
         container_port: 80,
     };
     ConnectedEndpoint {
-        network_id: String::new(),
+        network_id: NetworkId::new(),
         vni: 0,
         address: Ipv4Addr::new(198, 51, 100, 2),
         address_v6: None,

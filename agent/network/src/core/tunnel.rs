@@ -247,7 +247,7 @@ mod tests {
             public_key: key(byte).to_vec(),
         };
         Assignments::single(PeerAssignment {
-            node_id: format!("n{index}"),
+            node_id: format!("n{index}").into(),
             index,
             underlay: format!("192.0.2.{index}"),
             tunnel_keys: keys.iter().map(key).collect(),

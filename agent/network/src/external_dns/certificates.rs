@@ -130,7 +130,7 @@ mod tests {
     fn prefers_matching_gateway_certificate() {
         let (own, own_key) = self_signed("n1");
         let identity = Identity {
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             cluster_id: String::new(),
             role: skep_model::Role::Worker,
             raft_id: 0,

@@ -124,7 +124,7 @@ mod tests {
     fn records(count: u32) -> DriverRecords {
         DriverRecords {
             external_networks: (0..count)
-                .map(|number| (number.to_string(), String::new()))
+                .map(|number| (number.to_string(), Default::default()))
                 .collect(),
             ..DriverRecords::default()
         }

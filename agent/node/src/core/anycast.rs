@@ -47,7 +47,7 @@ mod tests {
         });
         for index in 1..=nodes {
             items.put(PeerAssignment {
-                node_id: index.to_string(),
+                node_id: index.to_string().into(),
                 index,
                 ready: true,
                 ..PeerAssignment::default()

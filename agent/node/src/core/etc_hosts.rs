@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use skep_model::{Assignments, TaskAssignment};
+use skep_model::{Assignments, NetworkId, TaskAssignment};
 
 /// The lines that Docker writes for every container.
 const STANDARD_LINES: &str = "127.0.0.1\tlocalhost
@@ -18,7 +18,7 @@ ff02::2\tip6-allrouters
 /// The addresses for the task's host name. Returns `None` if Docker's own file is correct, because the task
 /// is either not on the ingress network or on no other network.
 pub fn hostname_addresses(task: &TaskAssignment, assignments: &Assignments) -> Option<Vec<IpAddr>> {
-    let is_ingress = |id: &String| {
+    let is_ingress = |id: &NetworkId| {
         assignments
             .networks
             .get(id)

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_docker::core::container::{Container, Health, Phase};
 use skep_model::desired_state::DesiredState;
-use skep_model::{ContainerStatus, PublishMode, TaskAssignment, TaskState, TaskStatus, Timestamp};
+use skep_model::{
+    ContainerStatus, NetworkId, NodeId, PublishMode, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp,
+};
 use skep_orchestrator::gateway;
 use skep_orchestrator::network::port_limit::fill_dynamic;
 
@@ -30,69 +32,69 @@ pub struct Observed {
     /// The containers, by id. The map is complete, because it comes from a successful Engine response.
     pub containers: BTreeMap<String, Container>,
     /// The last status that this node reported for each task.
-    pub statuses: BTreeMap<String, TaskStatus>,
+    pub statuses: BTreeMap<TaskId, TaskStatus>,
     /// When each task was first due to stop (*withdrawn*): its desired state rose above RUNNING, or its
     /// assignment disappeared.
-    pub withdrawn: BTreeMap<String, Millis>,
+    pub withdrawn: BTreeMap<TaskId, Millis>,
     /// Stopping tasks that have no connections left, or whose drain time is over.
-    pub drained: BTreeSet<String>,
+    pub drained: BTreeSet<TaskId>,
     /// Tasks that have opened their port, or that have not done so within [`LISTEN_DEADLINE_MS`].
-    pub listening: BTreeSet<String>,
+    pub listening: BTreeSet<TaskId>,
     /// Ids of the networks that each gateway container was last connected to.
-    pub connected: BTreeMap<String, BTreeSet<String>>,
+    pub connected: BTreeMap<TaskId, BTreeSet<NetworkId>>,
     /// Tasks with an action in flight.
-    pub busy: BTreeSet<String>,
+    pub busy: BTreeSet<TaskId>,
     /// Tasks whose container is being inspected: `containers` may be out of date for them.
-    pub inspecting: BTreeSet<String>,
+    pub inspecting: BTreeSet<TaskId>,
     /// Earliest retry time for tasks whose last action got no response from the Engine.
-    pub retry_at: BTreeMap<String, Millis>,
+    pub retry_at: BTreeMap<TaskId, Millis>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Report a new status of the task.
     Report {
-        task_id: String,
+        task_id: TaskId,
         status: TaskStatus,
     },
     /// Pull the image if it is missing, create missing networks, then create the container.
     Create {
-        task_id: String,
+        task_id: TaskId,
     },
     Start {
-        task_id: String,
+        task_id: TaskId,
         container_id: String,
     },
     /// Connect the gateway's container to the task's networks, and disconnect it from others.
     Connect {
-        task_id: String,
+        task_id: TaskId,
         container_id: String,
     },
     /// Wait until the task listens on the TCP ports that it publishes, or on any port if it publishes none.
     AwaitListening {
-        task_id: String,
+        task_id: TaskId,
         pid: i64,
     },
     /// Wait until the task has no open connections, or until the drain timeout.
     Drain {
-        task_id: String,
+        task_id: TaskId,
         pid: i64,
         remaining: Millis,
     },
     /// Send the stop signal, then kill the container after the grace period.
     Stop {
-        task_id: String,
+        task_id: TaskId,
         container_id: String,
     },
     /// Remove a stopped container and its resources.
     Remove {
-        task_id: String,
+        task_id: TaskId,
         container_id: String,
     },
 }
 
 impl Action {
-    pub fn task_id(&self) -> &str {
+    pub fn task_id(&self) -> &TaskId {
         match self {
             Action::Report { task_id, .. }
             | Action::Create { task_id }
@@ -128,8 +130,8 @@ impl Observed {
                 self.withdrawn.entry(id.clone()).or_insert(now);
             }
         }
-        let present: BTreeSet<&str> = self.containers.values().map(|c| c.task_id.as_str()).collect();
-        let exists = |id: &String| tasks.contains_key(id) || present.contains(id.as_str());
+        let present: BTreeSet<&TaskId> = self.containers.values().map(|c| &c.task_id).collect();
+        let exists = |id: &TaskId| tasks.contains_key(id) || present.contains(id);
         self.statuses.retain(|id, _| tasks.contains_key(id));
         self.withdrawn.retain(|id, _| exists(id));
         self.drained.retain(exists);
@@ -155,7 +157,7 @@ impl Observed {
     }
 
     /// Whether an Engine call for this task is in flight.
-    pub fn awaits_engine(&self, task_id: &str) -> bool {
+    pub fn awaits_engine(&self, task_id: &TaskId) -> bool {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)
     }
 
@@ -171,7 +173,7 @@ impl Observed {
 pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let tasks = &desired.assignments.tasks;
-    let mut by_task: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
+    let mut by_task: BTreeMap<&TaskId, Vec<&Container>> = BTreeMap::new();
     for container in observed.containers.values() {
         by_task.entry(&container.task_id).or_default().push(container);
     }
@@ -191,17 +193,14 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
         tasks.values().partition(|t| t.should_stop());
     for task in leaving.into_iter().chain(staying) {
         if can_act(observed, &task.id, now, &mut plan) {
-            let containers = by_task
-                .get(task.id.as_str())
-                .map(Vec::as_slice)
-                .unwrap_or_default();
+            let containers = by_task.get(&task.id).map(Vec::as_slice).unwrap_or_default();
             plan_task(task, &desired.node_id, containers, observed, now, wall, &mut plan);
         }
     }
     plan
 }
 
-fn can_act(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
+fn can_act(observed: &Observed, id: &TaskId, now: Millis, plan: &mut Plan) -> bool {
     if observed.awaits_engine(id) {
         return false;
     }
@@ -215,9 +214,9 @@ fn can_act(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool 
 }
 
 /// The next step towards removing all containers of this task.
-fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action> {
+fn next_removal_step(task_id: &TaskId, containers: &[&Container]) -> Option<Action> {
     let container = containers.first()?;
-    let task_id = task_id.to_string();
+    let task_id = task_id.clone();
     let container_id = container.id.clone();
     Some(match container.phase {
         Phase::Running { .. } => Action::Stop {
@@ -233,19 +232,19 @@ fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action>
 
 /// Stops the running container of a task that is now in the task history. The container is not removed until
 /// the managers forget the task.
-fn stop_running_container(task_id: &str, containers: &[&Container]) -> Option<Action> {
+fn stop_running_container(task_id: &TaskId, containers: &[&Container]) -> Option<Action> {
     let running = containers
         .iter()
         .find(|c| matches!(c.phase, Phase::Running { .. }))?;
     Some(Action::Stop {
-        task_id: task_id.to_string(),
+        task_id: task_id.clone(),
         container_id: running.id.clone(),
     })
 }
 
 fn plan_task(
     task: &TaskAssignment,
-    node_id: &str,
+    node_id: &NodeId,
     containers: &[&Container],
     observed: &Observed,
     now: Millis,
@@ -277,7 +276,7 @@ fn plan_task(
 /// Collects the reports of one task. The task's state only moves forward.
 struct StatusReporter<'a> {
     task: &'a TaskAssignment,
-    node_id: &'a str,
+    node_id: &'a NodeId,
     state: i32,
     wall: Timestamp,
     plan: &'a mut Plan,

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use skep_docker::core::container::Phase;
-use skep_model::TaskState;
 use skep_model::desired_state::DesiredState;
+use skep_model::{TaskId, TaskState};
 
 use super::plan::Observed;
 
@@ -13,12 +13,12 @@ use super::plan::Observed;
 /// returned only after the managers have sent the complete assignments. Until then, they may belong to an
 /// earlier session.
 pub fn stale_tasks(
-    with_files: &BTreeSet<String>,
+    with_files: &BTreeSet<TaskId>,
     desired: &DesiredState,
     observed: &Observed,
-) -> Vec<String> {
+) -> Vec<TaskId> {
     let tasks = &desired.assignments.tasks;
-    let is_needed = |id: &String| {
+    let is_needed = |id: &TaskId| {
         let phases = || {
             let containers = observed.containers.values().filter(|c| c.task_id == *id);
             containers.map(|c| &c.phase)
@@ -76,7 +76,7 @@ mod tests {
             containers: container.into_iter().map(|c| (c.id.clone(), c)).collect(),
             ..Observed::default()
         };
-        !stale_tasks(&BTreeSet::from(["t1".to_string()]), &desired, &observed).is_empty()
+        !stale_tasks(&BTreeSet::from(["t1".into()]), &desired, &observed).is_empty()
     }
 
     #[test]

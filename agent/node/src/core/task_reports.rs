@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::{Assignments, TaskReport, TaskState, TaskStatus};
+use skep_model::{Assignments, TaskId, TaskReport, TaskState, TaskStatus};
 
 /// The statuses sent to the managers in the current session, by task id.
 #[derive(Debug, Default)]
-pub struct SentStatuses(BTreeMap<String, TaskStatus>);
+pub struct SentStatuses(BTreeMap<TaskId, TaskStatus>);
 
 impl SentStatuses {
     /// Returns the reports that the managers do not have yet, and marks them as sent.
     pub fn take_due(
         &mut self,
         assignments: &Assignments,
-        statuses: &BTreeMap<String, TaskStatus>,
+        statuses: &BTreeMap<TaskId, TaskStatus>,
     ) -> Vec<TaskReport> {
         self.0.retain(|id, _| assignments.tasks.contains_key(id));
         let mut reports = Vec::new();
@@ -34,7 +34,7 @@ impl SentStatuses {
 
     /// Forgets the reports that the assignments do not reflect yet, so that they are sent again.
     pub fn forget_unconfirmed(&mut self, assignments: &Assignments) {
-        let observed = |id: &String| assignments.tasks.get(id).map(|task| task.observed_state);
+        let observed = |id: &TaskId| assignments.tasks.get(id).map(|task| task.observed_state);
         self.0.retain(|id, sent| observed(id) >= Some(sent.state));
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     fn is_due(reported: &mut SentStatuses, observed: TaskState, status: &TaskStatus) -> bool {
-        let statuses = BTreeMap::from([("t1".to_string(), status.clone())]);
+        let statuses = BTreeMap::from([("t1".into(), status.clone())]);
         !reported.take_due(&items(observed), &statuses).is_empty()
     }
 

@@ -20,7 +20,7 @@ use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, Flow, NodeUsageStats};
+use skep_model::{Assignments, Flow, NetworkId, NodeUsageStats};
 use skep_monitoring::stats::measure;
 use skep_network::core::host_ports::PortRecord;
 use skep_network::core::published_ports::protocol_name;
@@ -151,7 +151,7 @@ impl NodeDaemon for Daemon {
             .collect()
     }
 
-    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, NetworkId>> {
         // Ask the network driver, which knows the local networks even before the overlay network is up.
         let ids = self
             .channels()

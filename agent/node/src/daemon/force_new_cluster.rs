@@ -50,7 +50,7 @@ impl Daemon {
             Ok(start) => {
                 let node_id = start.identity.node_id.clone();
                 self.start_member_and_wait(start, slot).await;
-                Ok(node_id)
+                Ok(node_id.into())
             }
             Err(failure) => {
                 restart::resume_membership(self, unlock_key, &mut slot).await;

@@ -121,7 +121,7 @@ impl Daemon {
             desired: DesiredState::default(),
         };
         self.start_member_and_wait(start, slot).await;
-        Ok(node_id)
+        Ok(node_id.into())
     }
 
     pub(super) async fn join_swarm(self: &Daemon, request: JoinRequest) -> Result<(), ApiError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_manager::ClientError;
-use skep_model::Code;
+use skep_model::{Code, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::state::MemberChannels;
@@ -98,7 +98,7 @@ where
     }
 }
 
-fn recovery_hint(node_id: &str, failure: &ClientError) -> String {
+fn recovery_hint(node_id: &NodeId, failure: &ClientError) -> String {
     format!(
         "this node has left its swarm, but the other managers still count it ({}). If they have a leader, run \
          `docker node demote {node_id}` and then `docker node rm --force {node_id}` on one of them. If they have none, and no \
@@ -146,7 +146,7 @@ mod tests {
     async fn manager_leave_times_out_with_recovery_hint() {
         let (result, requests, _) = leave(Code::FailedPrecondition, 100).await;
         assert!(requests <= 30);
-        let text = recovery_hint("n1", &result.unwrap_err());
+        let text = recovery_hint(&"n1".into(), &result.unwrap_err());
         assert!(text.contains("(refused)") && text.contains("`docker node demote n1`"));
     }
 

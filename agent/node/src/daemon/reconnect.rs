@@ -12,6 +12,7 @@ use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
+use skep_model::NodeId;
 use skep_model::desired_state::DesiredState;
 use skep_model::restore::{AddressOptions, ReconnectRequest};
 use tokio::time::{Instant, sleep};
@@ -109,7 +110,7 @@ impl Daemon {
 
     fn store_addresses(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         next: NodeAddresses,
         unlock_key: Option<&UnlockKey>,
     ) -> Result<(), ApiError> {
@@ -129,7 +130,7 @@ impl Daemon {
 /// Writes this node's new data path address to the assignment cache, and returns the cached assignments.
 pub(super) fn update_cached_address(
     state_dir: &Path,
-    node_id: &str,
+    node_id: &NodeId,
     address: IpAddr,
 ) -> Result<DesiredState, ApiError> {
     let cache = AssignmentCache::new(state_dir);

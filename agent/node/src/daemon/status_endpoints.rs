@@ -182,7 +182,7 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
 async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
     found.extend(backup::check().await);
     let channels = daemon.channels()?;
-    let name = hostname(&channels).unwrap_or_else(|| channels.node_id.clone());
+    let name = hostname(&channels).unwrap_or_else(|| channels.node_id.to_string());
     let disk = disk_is_full(
         &channels.node_id,
         &name,

@@ -18,7 +18,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError};
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
-use skep_model::{Assignments, DenyList, DenyShard};
+use skep_model::{Assignments, DenyList, DenyShard, NodeId};
 
 const FORMAT_VERSION: u32 = 1;
 /// The max size of the deny list's shards in `assignments.pb`, in bytes.
@@ -26,11 +26,12 @@ const MAX_INLINE_SHARD_BYTES: usize = 128 << 10;
 
 /// The stored form of the assignment cache (`assignments.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "skep_model::wire")]
 struct Record {
     #[prost(uint32, tag = "1")]
     format: u32,
-    #[prost(string, tag = "2")]
-    node_id: String,
+    #[prost(message, required, tag = "2")]
+    node_id: NodeId,
     #[prost(uint64, tag = "3")]
     index: u64,
     #[prost(message, required, tag = "4")]
@@ -57,17 +58,17 @@ impl AssignmentCache {
 
     /// Loads this node's cached assignments, which no manager has confirmed yet. Returns an empty set if
     /// there are none.
-    pub fn load(&self, node_id: &str) -> DesiredState {
+    pub fn load(&self, node_id: &NodeId) -> DesiredState {
         match self.load_any() {
             Some(desired) if desired.node_id == node_id => return desired,
             Some(desired) => tracing::info!(
-                node = desired.node_id,
+                node = desired.node_id.as_str(),
                 "the assignment cache belongs to another node"
             ),
             None => {}
         }
         DesiredState {
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             ..DesiredState::default()
         }
     }
@@ -219,15 +220,15 @@ mod tests {
     fn stored_assignments_load_as_unconfirmed() {
         let dir = tempfile::tempdir().unwrap();
         let cache = AssignmentCache::new(dir.path());
-        assert!(cache.load("n1").assignments.is_empty());
+        assert!(cache.load(&"n1".into()).assignments.is_empty());
         cache.store(&desired()).unwrap();
         let expected = DesiredState {
             complete: false,
             ..desired()
         };
-        assert_eq!(cache.load("n1"), expected);
+        assert_eq!(cache.load(&"n1".into()), expected);
         // Left behind by an earlier membership.
-        assert!(cache.load("n3").assignments.is_empty());
+        assert!(cache.load(&"n3".into()).assignments.is_empty());
     }
 
     #[test]
@@ -249,10 +250,10 @@ mod tests {
         cache.store_changes(&desired, &mut deny_file).unwrap();
         assert!(fs::read(&cache.deny_path).unwrap() == written);
         assert!(fs::read(&cache.path).unwrap().len() < 5000);
-        assert!(cache.load("n1").assignments == desired.assignments);
+        assert!(cache.load(&"n1".into()).assignments == desired.assignments);
         // Without its bans, the cache must not be used.
         fs::remove_file(&cache.deny_path).unwrap();
-        assert_eq!(cache.load("n1").index, 0);
+        assert_eq!(cache.load(&"n1".into()).index, 0);
     }
 
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of
@@ -282,7 +283,7 @@ mod tests {
                 }
                 let crash = Crash::random(&mut chance);
                 let left = SimDisk::new(sim.image_after(steps).after(crash, &mut chance));
-                let found = AssignmentCache::new(left.root()).load("n1").index;
+                let found = AssignmentCache::new(left.root()).load(&"n1".into()).index;
                 if !checksummed_file::list_damaged(left.root()).is_empty() {
                     return Err(format!("{crash:?} after step {steps}: the cache is damaged"));
                 }
@@ -327,7 +328,7 @@ mod tests {
         cache.store(&desired).unwrap();
         let bytes = fs::read(dir.path().join("assignments.pb")).unwrap();
         assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
-        assert_eq!(cache.load("n1").assignments.len(), 1);
+        assert_eq!(cache.load(&"n1".into()).assignments.len(), 1);
     }
 
     #[test]
@@ -336,9 +337,9 @@ mod tests {
         let cache = AssignmentCache::new(dir.path());
         cache.store(&desired()).unwrap();
         fs::write(dir.path().join("assignments.pb.new"), b"torn").unwrap();
-        assert_eq!(cache.load("n1").index, 7);
+        assert_eq!(cache.load(&"n1".into()).index, 7);
         fs::write(dir.path().join("assignments.pb"), b"\xff\xff").unwrap();
-        let nothing = cache.load("n1");
+        let nothing = cache.load(&"n1".into());
         assert!(nothing.index == 0 && !nothing.complete);
         assert_eq!(
             fs::read(dir.path().join("assignments.pb.damaged")).unwrap(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
 use skep_model::desired_state::DesiredState;
-use skep_model::{AttachmentAssignment, UpdateAttachment, v4};
+use skep_model::{AttachmentAssignment, NodeId, UpdateAttachment, v4};
 use skep_network::core::driver_records::ConnectedEndpoint;
 use skep_network::{Driver, Network};
 use tokio::sync::watch;
@@ -62,10 +62,10 @@ fn belongs_to(local: &ConnectedEndpoint, attachment: &AttachmentAssignment) -> b
     local.network_id == network.network_id && Some(local.address) == v4(&network.addresses)
 }
 
-async fn report(client: &NodeClient, node_id: &str, attachment: &AttachmentAssignment, stopped: bool) {
+async fn report(client: &NodeClient, node_id: &NodeId, attachment: &AttachmentAssignment, stopped: bool) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
-        node_id: node_id.to_string(),
+        node_id: node_id.clone(),
         stopped: Some(stopped),
         ..UpdateAttachment::default()
     };

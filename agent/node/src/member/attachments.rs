@@ -11,7 +11,7 @@ use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
 use skep_model::desired_state::DesiredState;
-use skep_model::{AttachmentAssignment, UpdateAttachment};
+use skep_model::{AttachmentAssignment, NodeId, UpdateAttachment};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -78,10 +78,10 @@ async fn sweep(
 }
 
 /// Releases the attachment. The next sweep retries after a failure.
-async fn release(client: &NodeClient, node_id: &str, attachment: &AttachmentAssignment) {
+async fn release(client: &NodeClient, node_id: &NodeId, attachment: &AttachmentAssignment) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
-        node_id: node_id.to_string(),
+        node_id: node_id.clone(),
         container_id: None,
         remove: true,
         stopped: None,

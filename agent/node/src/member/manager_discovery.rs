@@ -14,8 +14,8 @@ use futures_util::future::join_all;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
 use skep_manager::{Credentials, Manager, PingError, ping_manager};
-use skep_model::Managers;
 use skep_model::desired_state::DesiredState;
+use skep_model::{Managers, NodeId};
 use skep_network::Network;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
@@ -29,7 +29,7 @@ const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels that this task uses.
 pub struct Channels {
-    node_id: String,
+    node_id: NodeId,
     credentials: Credentials,
     desired: watch::Receiver<DesiredState>,
     manager: watch::Receiver<Option<Arc<Manager>>>,

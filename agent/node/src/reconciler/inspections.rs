@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use skep_docker::core::container::Container;
 use skep_docker::engine::{Engine, EngineError};
+use skep_model::TaskId;
 use tokio::task::JoinSet;
 
 use super::call_limiter::CallLimiter;
@@ -20,7 +21,7 @@ type InspectResult = Result<Option<Container>, EngineError>;
 /// The result of one inspection.
 pub struct Inspection {
     pub container_id: String,
-    pub task_id: String,
+    pub task_id: TaskId,
     /// The container's newest entry in the Engine's list, if a listing triggered the inspection.
     pub row: Option<Container>,
     /// `Ok(None)` means that the container is gone.
@@ -28,7 +29,7 @@ pub struct Inspection {
 }
 
 struct InFlight {
-    task_id: String,
+    task_id: TaskId,
     row: Option<Container>,
     /// The container changed after the inspection began.
     is_outdated: bool,
@@ -53,7 +54,7 @@ impl Inspections {
     }
 
     /// Inspects a container that has changed. If an inspection is in flight, another follows it.
-    pub fn inspect_changed(&mut self, container_id: String, task_id: String) {
+    pub fn inspect_changed(&mut self, container_id: String, task_id: TaskId) {
         match self.in_flight.get_mut(&container_id) {
             Some(in_flight) => in_flight.is_outdated = true,
             None => self.start(container_id, task_id, None),
@@ -73,7 +74,7 @@ impl Inspections {
     }
 
     /// Ids of the tasks whose containers are being inspected.
-    pub fn task_ids(&self) -> BTreeSet<String> {
+    pub fn task_ids(&self) -> BTreeSet<TaskId> {
         let in_flight = self.in_flight.values();
         in_flight.map(|in_flight| in_flight.task_id.clone()).collect()
     }
@@ -90,7 +91,7 @@ impl Inspections {
         Some(results.collect())
     }
 
-    fn start(&mut self, container_id: String, task_id: String, row: Option<Container>) {
+    fn start(&mut self, container_id: String, task_id: TaskId, row: Option<Container>) {
         let in_flight = InFlight {
             task_id,
             row,

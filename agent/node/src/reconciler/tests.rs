@@ -75,7 +75,7 @@ impl Node {
         let fault = fault.map(|fault| (id.to_string(), fault));
         self.engine.script().faults.extend(fault);
         let mut task = TaskAssignment {
-            id: id.to_string(),
+            id: id.into(),
             desired_state: Running as i32,
             observed_state: observed as i32,
             ..TaskAssignment::default()
@@ -133,7 +133,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     assert!(
         stuck
             .iter()
-            .all(|id| !node.channels.statuses.borrow().contains_key(id))
+            .all(|id| !node.channels.statuses.borrow().contains_key(id.as_str()))
     );
 }
 
@@ -255,7 +255,7 @@ async fn backoff_is_removed_with_its_task() {
     node.assign("stays", Assigned, None);
     let mut reconciler = Reconciler::new(node.setup());
     for id in ["stays", "gone"] {
-        reconciler.schedule_retry(id.to_string(), "a reason");
+        reconciler.schedule_retry(id.into(), "a reason");
     }
     reconciler.step();
     assert_eq!(Vec::from_iter(reconciler.backoffs.into_keys()), ["stays"]);

@@ -16,7 +16,9 @@ use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::{FileMount, TaskFiles};
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
-use skep_model::{NetworkAttachment, Protocol, TaskAssignment, TaskState, predefined_name};
+use skep_model::{
+    NetworkAttachment, NetworkId, NodeId, Protocol, TaskAssignment, TaskId, TaskState, predefined_name,
+};
 use skep_network::Network;
 use skep_network::io::nft;
 use skep_orchestrator::docker_socket::Sockets;
@@ -67,7 +69,7 @@ pub enum Outcome {
     /// The task has no connections left, or its drain time is over.
     Drained,
     /// The gateway's container is on these networks.
-    Connected(BTreeSet<String>),
+    Connected(BTreeSet<NetworkId>),
     /// The Engine or the network did not respond. The action is retried after a backoff.
     Retry { reason: String },
 }
@@ -97,7 +99,7 @@ impl Worker {
 
     pub async fn perform(&self, action: Action, desired: &DesiredState) -> Outcome {
         match action {
-            Action::Report { task_id, .. } => Outcome::Inspect(task_id),
+            Action::Report { task_id, .. } => Outcome::Inspect(task_id.into()),
             Action::Create { task_id } => self.create(&task_id, desired).await,
             Action::Start {
                 task_id,
@@ -121,7 +123,7 @@ impl Worker {
         }
     }
 
-    async fn create(&self, task_id: &str, desired: &DesiredState) -> Outcome {
+    async fn create(&self, task_id: &TaskId, desired: &DesiredState) -> Outcome {
         let Some(mut task) = desired.task(task_id).cloned() else {
             return Outcome::Retry {
                 reason: "the task is gone".into(),
@@ -180,7 +182,7 @@ impl Worker {
     }
 
     /// Makes sure that the task's volumes have the data that the managers expect.
-    async fn prepare_volumes(&self, task_id: &str) -> Result<(), Outcome> {
+    async fn prepare_volumes(&self, task_id: &TaskId) -> Result<(), Outcome> {
         let desired = self.channels.desired.borrow().clone();
         let Some(task) = desired
             .task(task_id)
@@ -249,12 +251,12 @@ impl Worker {
         Err(rejected(format!("No such image: {name} ({reason})")))
     }
 
-    fn node_id(&self) -> String {
+    fn node_id(&self) -> NodeId {
         self.channels.desired.borrow().node_id.clone()
     }
 
     /// Waits until the task should stop or is gone.
-    async fn wait_until_cancelled(&self, task_id: &str) {
+    async fn wait_until_cancelled(&self, task_id: &TaskId) {
         let leaving = |task: Option<&TaskAssignment>| task.is_none_or(|t| t.should_stop());
         let mut desired = self.channels.desired.clone();
         if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
@@ -404,7 +406,7 @@ impl Worker {
         }
     }
 
-    async fn start(&self, task_id: &str, container_id: String) -> Outcome {
+    async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
         if tokio::time::timeout(DATA_PLANE_TIMEOUT, self.await_allow_list(task_id))
             .await
             .is_err()
@@ -453,7 +455,7 @@ impl Worker {
 
     /// Waits until the data plane enforces the task's allow list. For dynamically chosen ports, the port
     /// numbers must first come back from the managers in the assignments.
-    async fn await_allow_list(&self, task_id: &str) {
+    async fn await_allow_list(&self, task_id: &TaskId) {
         let has_list = self
             .channels
             .desired
@@ -478,7 +480,7 @@ impl Worker {
         self.channels.shutdown.run_until_cancelled(enforced).await;
     }
 
-    async fn finish_etc_files(&self, task_id: &str, container_id: &str) -> Result<(), Outcome> {
+    async fn finish_etc_files(&self, task_id: &TaskId, container_id: &str) -> Result<(), Outcome> {
         let desired = self.channels.desired.borrow().clone();
         let Some(task) = desired.task(task_id).filter(|_| self.channels.has_data_plane) else {
             return Ok(());
@@ -504,7 +506,7 @@ impl Worker {
 
     /// Connects the gateway's container to its task's current networks. A failure on one network does not
     /// affect the others.
-    async fn connect(&self, task_id: &str, container_id: &str, desired: &DesiredState) -> Outcome {
+    async fn connect(&self, task_id: &TaskId, container_id: &str, desired: &DesiredState) -> Outcome {
         let (Some(task), Some(network)) = (desired.task(task_id), self.network()) else {
             return Outcome::Inspect(container_id.to_string());
         };
@@ -529,7 +531,7 @@ impl Worker {
     }
 
     /// Disables connection tracking in the task's container. If that fails, the task is only slower.
-    async fn disable_conntrack(&self, task_id: &str, container_id: &str) {
+    async fn disable_conntrack(&self, task_id: &TaskId, container_id: &str) {
         if !self
             .channels
             .desired
@@ -553,7 +555,7 @@ impl Worker {
         }
     }
 
-    async fn await_listening(&self, task_id: &str, pid: i64) -> Outcome {
+    async fn await_listening(&self, task_id: &TaskId, pid: i64) -> Outcome {
         let task = self.channels.desired.borrow().task(task_id).cloned();
         let published = task.iter().flat_map(|t| &t.ports);
         let ports: Vec<u16> = published
@@ -593,7 +595,7 @@ impl Worker {
     /// or the task's own address. The flow tables are not enough, because only the client's node knows a
     /// VIP's flow. The first check is delayed by one poll interval, so that connections that are still in
     /// flight can arrive.
-    async fn drain(&self, task_id: &str, pid: i64, remaining: Millis) -> Outcome {
+    async fn drain(&self, task_id: &TaskId, pid: i64, remaining: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.channels.desired.borrow();
             let task = desired.task(task_id);
@@ -618,7 +620,7 @@ impl Worker {
         Outcome::Drained
     }
 
-    async fn stop(&self, task_id: &str, container_id: String, desired: &DesiredState) -> Outcome {
+    async fn stop(&self, task_id: &TaskId, container_id: String, desired: &DesiredState) -> Outcome {
         let grace = desired
             .task(task_id)
             .and_then(|t| t.spec.container.stop_grace_period);

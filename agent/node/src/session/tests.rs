@@ -102,7 +102,7 @@ impl Node {
         };
         self.channels
             .statuses
-            .send_replace(Arc::new([("t1".to_string(), status)].into()));
+            .send_replace(Arc::new([("t1".into(), status)].into()));
     }
 
     fn set_problem(&self, part: Component, text: &str) {
@@ -305,7 +305,7 @@ async fn inconsistent_changes_restart_client_and_remove_nothing() {
     client.send_event(SessionEvent::Assignments(gap)).await;
     node.next_client().await;
     let desired = node.channels.desired.borrow();
-    assert!(desired.task("t1").is_some() && desired.index == 1 && !desired.complete);
+    assert!(desired.task(&"t1".into()).is_some() && desired.index == 1 && !desired.complete);
 }
 
 #[tokio::test(start_paused = true)]
@@ -356,7 +356,12 @@ fn assignments_are_in_the_cache_before_the_node_acts_on_them() {
         drop(free);
         settle().await;
         assert_eq!(node.index(), 2);
-        assert_eq!(AssignmentCache::new(node.directory.path()).load("n1").index, 2);
+        assert_eq!(
+            AssignmentCache::new(node.directory.path())
+                .load(&"n1".into())
+                .index,
+            2
+        );
     });
 }
 

@@ -17,8 +17,8 @@ use serde::de::IgnoredAny;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, if_found};
 use skep_model::{
-    Assignments, Mount, RepositoryAssignment, TaskAssignment, TaskState, VolumeAssignment, VolumeJobPhase,
-    VolumeMarker, VolumeSource,
+    Assignments, Mount, RepositoryAssignment, TaskAssignment, TaskId, TaskState, VolumeAssignment,
+    VolumeJobPhase, VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_orchestrator::volume_data::records::disk_state::{Step, step};
@@ -58,7 +58,7 @@ impl Drop for NotifyOnDrop<'_> {
 /// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a
 /// restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish
 /// instead of stopping them, so waiting would deadlock.
-pub fn blocking_restore(assignments: &Assignments, task_id: &str) -> Option<String> {
+pub fn blocking_restore(assignments: &Assignments, task_id: &TaskId) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &assignments
         .tasks
@@ -133,7 +133,7 @@ impl Preparer {
     pub async fn prepare(
         &self,
         assignments: &Assignments,
-        task_id: &str,
+        task_id: &TaskId,
         mounts: &[Mount],
     ) -> Result<(), String> {
         if let Some(reason) = blocking_restore(assignments, task_id) {

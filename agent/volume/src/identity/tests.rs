@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skep_model::{TaskAssignment, TaskState, TaskStatus, VolumeMarker, VolumeScanAssignment};
+use skep_model::{TaskAssignment, TaskId, TaskState, TaskStatus, VolumeMarker, VolumeScanAssignment};
 use tokio::time::sleep;
 
 use super::*;
@@ -140,7 +140,7 @@ async fn a_task_that_makes_progress_triggers_a_scan() {
             ..TaskStatus::default()
         };
         host.statuses
-            .send_replace(Arc::new([(String::new(), status)].into()));
+            .send_replace(Arc::new([(TaskId::new(), status)].into()));
     });
     assert_eq!(
         reports.await,

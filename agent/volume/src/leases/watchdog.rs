@@ -170,7 +170,7 @@ impl<H: Host> Watchdog<'_, H> {
             for (id, address) in &client.assignment().witnesses {
                 let packet = client
                     .renewal(id, self.host.now()?)
-                    .seal(&key_for(&client.assignment().terms, id));
+                    .seal(&key_for(&client.assignment().terms, &id.as_str().into()));
                 // A witness that was removed from the swarm has no address.
                 if let Ok(address) = address.parse() {
                     self.host.send(&packet, address);
@@ -185,7 +185,7 @@ impl<H: Host> Watchdog<'_, H> {
         let key_of = |response: &Message| {
             Some(key_for(
                 &clients.get(&response.lease_id)?.assignment().terms,
-                &response.witness_id,
+                &response.witness_id.as_str().into(),
             ))
         };
         if let Some(response) = Message::open(packet, key_of)

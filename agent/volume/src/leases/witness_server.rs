@@ -69,7 +69,7 @@ async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
     let stored: Epochs = blocking(move || read(&path)).await?;
     let socket = bind(context.address.parse()?).await?;
     let start = Instant::now();
-    let witness = Mutex::new(Witness::new(context.node_id.clone(), stored.clone()));
+    let witness = Mutex::new(Witness::new(context.node_id.to_string(), stored.clone()));
     let store = |epochs: Epochs| {
         let path = votes.0.clone();
         context

@@ -30,7 +30,7 @@ pub enum Request {
     /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no
     /// backup can be closer to `at`.
     Nearest {
-        node_id: String,
+        node_id: NodeId,
         volume: String,
         at: Timestamp,
     },
@@ -65,7 +65,7 @@ pub struct ReplicationRow {
 
 #[derive(Serialize, Deserialize)]
 pub struct FailoverProposal {
-    pub from_id: String,
+    pub from_id: NodeId,
     pub from: String,
     pub volumes: Vec<String>,
     pub services: Vec<String>,
@@ -284,7 +284,7 @@ fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyho
 
 fn nearest_recovery_point(
     state: &ClusterState,
-    node_id: &str,
+    node_id: &NodeId,
     volume: String,
     at: Timestamp,
 ) -> Option<NearestRecoveryPoint> {

@@ -13,7 +13,7 @@ use skep_orchestrator::gateway::{is_exposed, is_strict};
 use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::network::encryption::is_encrypted;
 use skep_orchestrator::state::{
-    ClusterState, Records, SlotKey, has_ended, node_name, should_run, slot_key_of,
+    ClusterState, RecordKey, Records, SlotKey, has_ended, node_name, should_run, slot_key_of,
 };
 use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 use skep_orchestrator::task_diff::is_up_to_date;
@@ -80,7 +80,7 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
         nodes: nodes
             .map(|node| {
                 let cached = old_nodes
-                    .and_then(|old| old.get(&node.id))
+                    .and_then(|old| old.get(node.id.as_str()))
                     .filter(|_| is_same_node(node));
                 let text = cached.cloned();
                 let make = || {
@@ -88,18 +88,18 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
                         .to_string()
                         .into()
                 };
-                (node.id.clone(), text.unwrap_or_else(make))
+                (node.id.to_string(), text.unwrap_or_else(make))
             })
             .collect(),
         tasks: tasks
             .into_iter()
             .map(|task| {
                 let cached = old_tasks
-                    .and_then(|old| old.get(&task.id))
+                    .and_then(|old| old.get(task.id.as_str()))
                     .filter(|_| is_same_task(task));
                 let text = cached.cloned();
                 let make = || self::task(state, task).to_string().into();
-                (task.id.clone(), text.unwrap_or_else(make))
+                (task.id.to_string(), text.unwrap_or_else(make))
             })
             .collect(),
         services: encode_objects(previous(|old| &old.services), services(state)),
@@ -108,8 +108,8 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
     }
 }
 
-fn is_unchanged<T>(objects: Option<&Records<T>>, id: &str, object: &Arc<T>) -> bool {
-    let stored = objects.and_then(|objects| objects.get(id));
+fn is_unchanged<T, K: RecordKey>(objects: Option<&Records<T, K>>, id: &K, object: &Arc<T>) -> bool {
+    let stored = objects.and_then(|objects| objects.get::<K>(id));
     stored.is_some_and(|stored| Arc::ptr_eq(stored, object))
 }
 

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use skep_model::{NodeUsageStats, TaskUsageStats};
+use skep_model::{NodeId, NodeUsageStats, TaskUsageStats};
 
 use super::dashboard_objects::{Objects, encode_objects, push_changes};
 
 /// Measurements by node id.
-type Measurements = BTreeMap<String, NodeUsageStats>;
+type Measurements = BTreeMap<NodeId, NodeUsageStats>;
 
 const NANOS_PER_SECOND: f64 = 1e9;
 /// The significant bits to which values are rounded. `COARSE_BITS` gives a precision of about 1%, for memory
@@ -33,7 +33,7 @@ pub fn load(before: &Measurements, current: &Measurements, previous: Option<&Loa
     });
     let nodes = both
         .clone()
-        .map(|(id, old, new, seconds)| (id, node(old, new, seconds)));
+        .map(|(id, old, new, seconds)| (id.as_str(), node(old, new, seconds)));
     let tasks = both.flat_map(|(_, old, new, seconds)| {
         let tasks = new.tasks.iter();
         tasks.filter_map(move |(id, new)| Some((id, task(old.tasks.get(id)?, new, seconds))))
@@ -131,7 +131,7 @@ mod tests {
             ..TaskUsageStats::default()
         };
         measure.tasks.insert("t1".to_string(), task);
-        BTreeMap::from([("n1".to_string(), measure)])
+        BTreeMap::from([("n1".into(), measure)])
     }
 
     #[test]

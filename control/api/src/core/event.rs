@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use skep_model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, StringEnum, Timestamp};
-use skep_orchestrator::state::{ClusterState, Records};
+use skep_orchestrator::state::{ClusterState, RecordKey, Records};
 
 use super::filter::Filters;
 
@@ -82,19 +82,19 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
 /// an object. It returns `None` if the change needs no event.
 type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
 
-fn diff<T: PartialEq>(
+fn diff<T: PartialEq, K: RecordKey>(
     kind: &'static str,
-    old: &Records<T>,
-    new: &Records<T>,
+    old: &Records<T, K>,
+    new: &Records<T, K>,
     now: Timestamp,
     describe: &Describe<T>,
 ) -> Vec<Event> {
     let mut events = Vec::new();
-    let mut push = |action, id: &str, description: Option<(Timestamp, BTreeMap<String, String>)>| {
+    let mut push = |action, id: &K, description: Option<(Timestamp, BTreeMap<String, String>)>| {
         events.extend(description.map(|(at, attributes)| Event {
             kind,
             action,
-            id: id.to_string(),
+            id: id.as_ref().to_string(),
             attributes,
             at,
         }));
@@ -219,7 +219,7 @@ mod tests {
 
     fn web(replicas: u64, update: Option<&str>) -> Arc<Service> {
         let mut service = Service {
-            id: "s1".to_string(),
+            id: "s1".into(),
             ..Service::default()
         };
         service.spec.name = "web".to_string();

@@ -1,7 +1,7 @@
 //! Decides whether a request resolves its image's tag on this manager, and which image the service then gets.
 
 use serde_json::Value;
-use skep_model::{LocalImage, Service, ServiceSpec, Timestamp};
+use skep_model::{LocalImage, NodeId, Service, ServiceSpec, Timestamp};
 use skep_orchestrator::local_image::{LABEL, reference};
 use skep_orchestrator::{labels, service_defaults};
 
@@ -118,12 +118,12 @@ fn tagged_at(image: &Value) -> Option<Timestamp> {
 
 /// Chooses between the `inspected` image of the manager `node_id`, and the `previous` image of the same tag.
 /// An old build on one manager never replaces a newer build of another manager.
-pub fn choose(tag: &str, inspected: &Value, node_id: &str, previous: Option<&LocalImage>) -> LocalImage {
+pub fn choose(tag: &str, inspected: &Value, node_id: &NodeId, previous: Option<&LocalImage>) -> LocalImage {
     let found = LocalImage {
         reference: reference(tag, &ImageConfig::from_inspect(inspected).digest()),
         architecture: inspected["Architecture"].as_str().unwrap_or_default().to_string(),
         tagged_at: tagged_at(inspected),
-        nodes: vec![node_id.to_string()],
+        nodes: vec![node_id.clone()],
     };
     let stays = |previous: &&LocalImage| {
         let is_stale = previous.nodes.first() != found.nodes.first() && found.tagged_at < previous.tagged_at;
@@ -216,10 +216,22 @@ mod tests {
     #[test]
     fn an_old_build_of_another_manager_is_ignored() {
         let built = |year: u32| json!({"Config": {"Cmd": [year]}, "Metadata": {"LastTagTime": format!("{year}-01-01T00:00:00Z")}});
-        let current = choose("web", &built(2025), "one", None);
-        assert_eq!(choose("web", &built(2024), "two", Some(&current)), current);
-        assert_eq!(choose("web", &built(2025), "two", Some(&current)), current);
-        assert_ne!(choose("web", &built(2026), "two", Some(&current)), current);
-        assert_ne!(choose("web", &built(2024), "one", Some(&current)), current);
+        let current = choose("web", &built(2025), &"one".into(), None);
+        assert_eq!(
+            choose("web", &built(2024), &"two".into(), Some(&current)),
+            current
+        );
+        assert_eq!(
+            choose("web", &built(2025), &"two".into(), Some(&current)),
+            current
+        );
+        assert_ne!(
+            choose("web", &built(2026), &"two".into(), Some(&current)),
+            current
+        );
+        assert_ne!(
+            choose("web", &built(2024), &"one".into(), Some(&current)),
+            current
+        );
     }
 }

@@ -6,23 +6,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use skep_model::{NetworkAssignment, OVERLAY};
+use skep_model::{NetworkAssignment, NetworkId, OVERLAY};
 
 use super::dto::network::driver_name;
 
 /// The overlays that this node knows, and their local networks.
 pub struct LocalNetworks {
     /// Engine network id -> swarm network id.
-    to_swarm: Arc<BTreeMap<String, String>>,
+    to_swarm: Arc<BTreeMap<String, NetworkId>>,
     /// The overlays by swarm network id. A manager has all of the swarm's networks; a worker has only those
     /// that it hosts.
-    overlays: BTreeMap<String, NetworkAssignment>,
+    overlays: BTreeMap<NetworkId, NetworkAssignment>,
 }
 
 impl LocalNetworks {
     pub fn new(
-        to_swarm: Arc<BTreeMap<String, String>>,
-        overlays: BTreeMap<String, NetworkAssignment>,
+        to_swarm: Arc<BTreeMap<String, NetworkId>>,
+        overlays: BTreeMap<NetworkId, NetworkAssignment>,
     ) -> LocalNetworks {
         LocalNetworks { to_swarm, overlays }
     }
@@ -38,7 +38,7 @@ impl LocalNetworks {
 
     /// Returns the swarm id for a local network's Engine id.
     pub fn swarm_id(&self, engine_id: &str) -> Option<&str> {
-        self.to_swarm.get(engine_id).map(String::as_str)
+        self.to_swarm.get(engine_id).map(NetworkId::as_str)
     }
 
     /// Returns the Engine id of an overlay's local network, if it exists on this node. `reference` is a swarm
@@ -130,12 +130,12 @@ mod tests {
 
     fn local_networks() -> LocalNetworks {
         let network = NetworkAssignment {
-            network_id: "swarmid".to_string(),
+            network_id: "swarmid".into(),
             name: "app".to_string(),
             ..NetworkAssignment::default()
         };
-        let to_swarm = BTreeMap::from([("e".repeat(64), "swarmid".to_string())]);
-        let overlays = BTreeMap::from([("swarmid".to_string(), network)]);
+        let to_swarm = BTreeMap::from([("e".repeat(64), "swarmid".into())]);
+        let overlays = BTreeMap::from([("swarmid".into(), network)]);
         LocalNetworks::new(Arc::new(to_swarm), overlays)
     }
 

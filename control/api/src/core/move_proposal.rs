@@ -105,7 +105,7 @@ pub fn propose(
 ) -> Proposal {
     let mut proposal = Proposal {
         from: node_name(from).to_string(),
-        from_id: from.id.clone(),
+        from_id: from.id.to_string(),
         ..Proposal::default()
     };
     let mut placed: Vec<(MoveGroup, String)> = Vec::new();
@@ -193,7 +193,7 @@ fn choose_target(
     Ok(ProposedMove {
         volumes: group.volumes.iter().cloned().collect(),
         to: node_name(target.node).to_string(),
-        to_id: target.node.id.clone(),
+        to_id: target.node.id.to_string(),
         bytes: group
             .volumes
             .iter()
@@ -413,7 +413,7 @@ mod tests {
     /// Where the unused volumes go, or why they stay.
     fn outcome(seeds: &[&str], to: Option<&str>, is_named: bool) -> Vec<String> {
         let node = |id: &str| Node {
-            id: id.to_string(),
+            id: id.into(),
             ..Node::default()
         };
         let from = node("n1");
@@ -441,7 +441,7 @@ mod tests {
         };
         let own = inventory(0, &[("a", 6), ("b", 6), ("c", 1)]);
         let proposal = propose(
-            &VolumeUsers::on_node(&state, "n1"),
+            &VolumeUsers::on_node(&state, &"n1".into()),
             &from,
             &own,
             &selection,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, Records, task_name};
+use skep_orchestrator::state::{ClusterState, RecordKey, Records, task_name};
 
 /// A failed lookup. The messages are those of moby daemon/cluster/helpers.go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,9 +19,9 @@ pub enum FindError {
     },
 }
 
-fn find<'a, T>(
+fn find<'a, T, K: RecordKey>(
     kind: &'static str,
-    objects: &'a Records<T>,
+    objects: &'a Records<T, K>,
     reference: &str,
     name: impl Fn(&T) -> &str,
 ) -> Result<&'a Arc<T>, FindError> {
@@ -41,8 +41,8 @@ fn find<'a, T>(
         .collect();
     if matches.is_empty() {
         matches = objects
-            .iter_from(|id| id.as_str() < reference)
-            .take_while(|(id, _)| id.starts_with(reference))
+            .iter_from(|id| id.as_ref() < reference)
+            .take_while(|(id, _)| id.as_ref().starts_with(reference))
             .map(|(_, object)| object)
             .collect();
     }
@@ -112,11 +112,11 @@ mod tests {
         let mut state = ClusterState::default();
         for (id, name) in services {
             let mut service = Service {
-                id: id.to_string(),
+                id: (*id).into(),
                 ..Service::default()
             };
             service.spec.name = name.to_string();
-            state.services.insert(id.to_string(), Arc::new(service));
+            state.services.insert((*id).into(), Arc::new(service));
         }
         state
     }

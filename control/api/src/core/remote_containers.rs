@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_model::{Assignments, Task, TaskState, Timestamp};
+use skep_model::{Assignments, NodeId, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
@@ -70,7 +70,7 @@ pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc
 pub fn forward_target<'a>(
     state: &'a ClusterState,
     reference: &str,
-    local_node_id: &str,
+    local_node_id: &NodeId,
 ) -> Result<&'a Arc<Task>, String> {
     let runs =
         |task: &&Arc<Task>| task.status.state() == TaskState::Running && !task_container_id(task).is_empty();
@@ -95,7 +95,7 @@ pub fn forward_target<'a>(
 }
 
 /// Resolves `reference` among this node's own tasks, and returns the container's name.
-pub fn local_container_name(assignments: &Assignments, node_id: &str, reference: &str) -> Option<String> {
+pub fn local_container_name(assignments: &Assignments, node_id: &NodeId, reference: &str) -> Option<String> {
     let tasks = assignments.tasks.values().filter(|task| {
         let slot_or_node = task.slot_or_node_id(node_id);
         is_named(reference, &task.service.name, &slot_or_node, &task.id)
@@ -201,9 +201,9 @@ mod tests {
 
     fn task(id: &str, slot: u64, state: TaskState, created_at: i64, container: &str) -> Arc<Task> {
         let mut task = Task {
-            id: id.to_string(),
+            id: id.into(),
             slot,
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             ..Task::default()
         };
         task.service.name = "web".to_string();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn found(state: &ClusterState, reference: &str) -> Option<String> {
-        find_task(state, reference).map(|task| task.id.clone())
+        find_task(state, reference).map(|task| task.id.to_string())
     }
 
     #[test]
@@ -253,17 +253,17 @@ mod tests {
     fn service_port_resolves_to_running_task() {
         let mut state = ClusterState::default();
         let to = |state: &ClusterState, reference: &str, own: &str| {
-            forward_target(state, reference, own).map(|task| task.id.clone())
+            forward_target(state, reference, &own.into()).map(|task| task.id.to_string())
         };
         let service = Service {
-            id: "s".to_string(),
+            id: "s".into(),
             spec: ServiceSpec {
                 name: "web".to_string(),
                 ..ServiceSpec::default()
             },
             ..Service::default()
         };
-        state.services.insert("s".to_string(), Arc::new(service));
+        state.services.insert("s".into(), Arc::new(service));
         assert!(to(&state, "web", "").unwrap_err().contains("no task that runs"));
         for (id, slot, runs, node) in [("a", 1, false, "n1"), ("b", 2, true, "n2"), ("c", 3, true, "n1")] {
             let state_of = if runs {
@@ -272,9 +272,9 @@ mod tests {
                 TaskState::Failed
             };
             let mut task = Task::clone(&task(id, slot, state_of, 1, "0123456789abcd"));
-            task.service_id = "s".to_string();
-            task.node_id = node.to_string();
-            state.tasks.insert(id.to_string(), Arc::new(task));
+            task.service_id = "s".into();
+            task.node_id = node.into();
+            state.tasks.insert(id.into(), Arc::new(task));
         }
         assert_eq!(to(&state, "web", "n1").as_deref(), Ok("c"));
         assert_eq!(to(&state, "web", "n3").as_deref(), Ok("b"));
@@ -290,17 +290,17 @@ mod tests {
     #[test]
     fn worker_resolves_local_tasks() {
         let mut task = TaskAssignment {
-            id: ID.to_string(),
+            id: ID.into(),
             slot: 3,
             ..TaskAssignment::default()
         };
         task.service.name = "web".to_string();
         let items = Assignments::single(task);
         assert_eq!(
-            local_container_name(&items, NODE, "web.3"),
+            local_container_name(&items, &NODE.into(), "web.3"),
             Some(format!("web.3.{ID}"))
         );
-        assert_eq!(local_container_name(&items, NODE, "web.2"), None);
+        assert_eq!(local_container_name(&items, &NODE.into(), "web.2"), None);
     }
 
     #[test]

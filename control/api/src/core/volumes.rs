@@ -174,8 +174,8 @@ mod tests {
         ];
         for (name, node, task_state) in placements {
             let mut task = Task {
-                id: name.to_string(),
-                node_id: node.to_string(),
+                id: name.into(),
+                node_id: node.into(),
                 ..Task::default()
             };
             task.service.name = name.to_string();
@@ -185,10 +185,10 @@ mod tests {
                 source: "data".to_string(),
                 ..Mount::default()
             }];
-            state.tasks.insert(name.to_string(), Arc::new(task));
+            state.tasks.insert(name.into(), Arc::new(task));
         }
         let node = Node {
-            id: "one".to_string(),
+            id: "one".into(),
             ..Node::default()
         };
         let services = |name: &str| json!(running_services(&state, &node, name));

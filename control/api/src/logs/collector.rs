@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use skep_manager::{LogError, Manager};
-use skep_model::{Task, TaskState};
+use skep_model::{NodeId, ServiceId, Task, TaskId, TaskState};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -19,8 +19,8 @@ use crate::response::BoxError;
 
 /// Selects the tasks whose logs are read.
 pub enum Selector {
-    Service(String),
-    Task(String),
+    Service(ServiceId),
+    Task(TaskId),
 }
 
 impl Selector {
@@ -39,7 +39,7 @@ impl Selector {
 pub struct LogCollector {
     pub api: Arc<Api>,
     pub manager: Arc<Manager>,
-    pub local_node_id: String,
+    pub local_node_id: NodeId,
     pub selector: Selector,
     /// The query for the Engine's `/containers/{id}/logs`.
     pub query: Query,

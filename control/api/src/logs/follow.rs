@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_manager::LogError;
-use skep_model::{Task, TaskState};
+use skep_model::{Task, TaskId, TaskState};
 use skep_orchestrator::state::{ClusterState, has_ended};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ fn next_action(state: &ClusterState, task: &Task) -> Action {
 /// Follows one task's log for a client.
 struct Follower {
     collector: Arc<LogCollector>,
-    task_id: String,
+    task_id: TaskId,
     query: Query,
     log: Option<Rewriter>,
     /// When the current stream was opened.
@@ -64,7 +64,7 @@ struct Follower {
 impl Follower {
     /// Creates a follower. `was_running` says whether the task was running before the client's request.
     /// `--tail` applies only to such tasks; the logs of newer tasks are read in full.
-    fn new(collector: Arc<LogCollector>, task_id: String, was_running: bool) -> Follower {
+    fn new(collector: Arc<LogCollector>, task_id: TaskId, was_running: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
         if !was_running {
@@ -154,7 +154,7 @@ impl Follower {
                 Action::NodeDown if self.is_outage_reported => {}
                 Action::NodeDown => {
                     self.is_outage_reported = true;
-                    let error = LogError::NodeUnavailable(task.node_id.clone());
+                    let error = LogError::NodeUnavailable(task.node_id.to_string());
                     self.collector.report_missing(task, &error).await;
                 }
             }
@@ -186,7 +186,7 @@ pub(super) struct Stopped;
 /// Follows the logs of all selected tasks, and of tasks that start later.
 pub async fn follow_all(collector: &Arc<LogCollector>) -> Result<(), Stopped> {
     let mut states = collector.manager.state();
-    let mut followed: BTreeSet<String> = BTreeSet::new();
+    let mut followed: BTreeSet<TaskId> = BTreeSet::new();
     let mut is_first = true;
     let mut logs = JoinSet::new();
     loop {
@@ -219,7 +219,7 @@ mod tests {
 
     fn task(state: TaskState, container: bool) -> Task {
         let mut task = Task {
-            node_id: "n1".to_string(),
+            node_id: "n1".into(),
             ..Task::default()
         };
         task.status.state = state as i32;
@@ -235,7 +235,7 @@ mod tests {
                 ..Node::default()
             };
             ClusterState {
-                nodes: [("n1".to_string(), Arc::new(node))].into_iter().collect(),
+                nodes: [("n1".into(), Arc::new(node))].into_iter().collect(),
                 ..ClusterState::default()
             }
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 use parking_lot::Mutex;
+use skep_model::NodeId;
 
 use crate::daemon::ApiError;
 use crate::response::api_error;
@@ -34,7 +35,7 @@ impl Execs {
 
 /// A task's container on another node.
 pub struct RemoteContainer {
-    pub(super) node_id: String,
+    pub(super) node_id: NodeId,
     pub(super) node: String,
     pub(super) container_id: String,
     /// The task's name.

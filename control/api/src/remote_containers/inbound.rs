@@ -71,7 +71,7 @@ fn forbidden() -> ApiError {
 
 fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &[&str]) {
     let assignments = api.daemon.assignments();
-    let from = assignments.peers.get(&tunnel.manager_id);
+    let from = assignments.peers.get(tunnel.manager_id.as_str());
     let node = assignments
         .swarm
         .as_ref()

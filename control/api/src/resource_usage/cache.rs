@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::client::conn::http1::SendRequest;
-use skep_model::NodeUsageStats;
+use skep_model::{NodeId, NodeUsageStats};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +16,7 @@ use crate::response::Body;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Resource usage by node id. Nodes that did not respond are absent.
-pub type UsageByNode = Arc<BTreeMap<String, NodeUsageStats>>;
+pub type UsageByNode = Arc<BTreeMap<NodeId, NodeUsageStats>>;
 
 /// The latest responses with their time of arrival, and the idle connections to the nodes.
 #[derive(Default)]
@@ -28,22 +28,22 @@ pub struct UsageCache {
 /// Idle connections by node id, each with the time of its last use.
 #[derive(Default)]
 struct ConnectionPool {
-    connections: BTreeMap<String, (Instant, SendRequest<Body>)>,
+    connections: BTreeMap<NodeId, (Instant, SendRequest<Body>)>,
     /// Whether the task that closes expired connections is running.
     has_reaper: bool,
 }
 
 impl UsageCache {
-    pub(super) fn take_connection(&self, node_id: &str) -> Option<SendRequest<Body>> {
+    pub(super) fn take_connection(&self, node_id: &NodeId) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock();
         let (_, connection) = idle.connections.remove(node_id)?;
         connection.is_ready().then_some(connection)
     }
 
-    pub(super) fn return_connection(&self, node_id: &str, connection: SendRequest<Body>) {
+    pub(super) fn return_connection(&self, node_id: &NodeId, connection: SendRequest<Body>) {
         let mut idle = self.idle.lock();
         let entry = (Instant::now(), connection);
-        idle.connections.insert(node_id.to_string(), entry);
+        idle.connections.insert(node_id.clone(), entry);
         if !idle.has_reaper {
             idle.has_reaper = true;
             tokio::spawn(reap_idle(Arc::clone(&self.idle)));

@@ -257,7 +257,7 @@ async fn join_leave_and_init() {
 async fn locked_manager_requires_unlock_key() {
     let server = inactive().await;
     server.daemon.set(Membership::Locked {
-        node_id: "node1aaaaaaaaaaaaaaaaaaaa".to_string(),
+        node_id: "node1aaaaaaaaaaaaaaaaaaaa".into(),
     });
     let locked = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
     for path in ["/swarm", "/nodes", "/services", "/swarm/unlockkey"] {

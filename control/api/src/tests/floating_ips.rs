@@ -28,7 +28,7 @@ fn report_dsr(server: &TestServer, dsr: Dsr, text: &str) {
         ..node.description.clone().unwrap()
     };
     server.swarm.commit(Change::ReportNode(ReportNode {
-        id: NODE.to_string(),
+        id: NODE.into(),
         description: Some(description),
         ..ReportNode::default()
     }));

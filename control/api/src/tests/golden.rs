@@ -10,10 +10,10 @@ async fn render(server: &TestServer, path: &str) -> String {
     let mut text = serde_json::to_string_pretty(&value).unwrap();
     let state = server.swarm.state();
     for service in state.services.values() {
-        text = text.replace(&service.id, &format!("<{}>", service.spec.name));
+        text = text.replace(service.id.as_str(), &format!("<{}>", service.spec.name));
     }
     for network in state.networks.values() {
-        text = text.replace(&network.id, &format!("<{}>", network.spec.name));
+        text = text.replace(network.id.as_str(), &format!("<{}>", network.spec.name));
     }
     text
 }

@@ -87,7 +87,7 @@ impl Inner {
             }
             if !reports.is_empty() {
                 self.apply(Change::ReportTasks(ReportTasks {
-                    node_id: NODE.to_string(),
+                    node_id: NODE.into(),
                     reports,
                 }));
             }
@@ -133,7 +133,7 @@ impl SwarmStub {
         let state = Arc::new(inner.state.clone());
         let leader = Leader {
             raft_id: 1,
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             address: "192.0.2.1:2377".to_string(),
         };
         Arc::new(SwarmStub {
@@ -191,7 +191,7 @@ fn first_command() -> InitCluster {
     };
     cluster.spec.name = "default".to_string();
     let mut node = Node {
-        id: NODE.to_string(),
+        id: NODE.into(),
         manager_address: "192.0.2.1:2377".to_string(),
         address: "192.0.2.1".to_string(),
         data_path_address: "192.0.2.1".to_string(),
@@ -215,7 +215,7 @@ fn first_command() -> InitCluster {
     InitCluster {
         cluster,
         node,
-        ingress_network_id: "ingress1aaaaaaaaaaaaaaaaa".to_string(),
+        ingress_network_id: "ingress1aaaaaaaaaaaaaaaaa".into(),
         ingress_subnet: String::new(),
     }
 }
@@ -263,7 +263,7 @@ impl ManagerApi for SwarmStub {
     /// No node is in a session.
     async fn node_log(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         _container_id: &str,
         _query: &str,
     ) -> Result<mpsc::Receiver<Result<Vec<u8>, LogError>>, LogError> {
@@ -272,7 +272,7 @@ impl ManagerApi for SwarmStub {
 
     async fn open_tunnel(
         &self,
-        _node_id: &str,
+        _node_id: &NodeId,
         _container_id: &str,
         _uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError> {
@@ -283,7 +283,7 @@ impl ManagerApi for SwarmStub {
         raft_id == 1
     }
 
-    fn applied_indexes(&self) -> BTreeMap<String, u64> {
+    fn applied_indexes(&self) -> BTreeMap<NodeId, u64> {
         BTreeMap::new()
     }
 
@@ -346,7 +346,7 @@ impl DaemonStub {
 
     pub fn member() -> Member {
         Member {
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             cluster_id: "cluster1aaaaaaaaaaaaaaaaa".to_string(),
             address: "192.0.2.1".to_string(),
             managers: vec![(NODE.to_string(), "192.0.2.1:2377".to_string())],
@@ -434,7 +434,7 @@ impl NodeDaemon for DaemonStub {
         Arc::new(attachments.collect())
     }
 
-    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, NetworkId>> {
         let state = self.swarm.state();
         let user = state.networks.values().filter(|network| !network.spec.ingress);
         Arc::new(
@@ -460,7 +460,7 @@ impl NodeDaemon for DaemonStub {
         let applied = self.swarm.commit(Change::CreateAttachment(CreateAttachment {
             sources: None,
             id: id.clone(),
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             network: network.to_string(),
             names,
             links,
@@ -493,7 +493,7 @@ impl NodeDaemon for DaemonStub {
         self.record_call(format!("attached {attachment_id} {container_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
             id: attachment_id.to_string(),
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             container_id: Some(container_id.to_string()),
             remove: false,
             ..Default::default()
@@ -505,7 +505,7 @@ impl NodeDaemon for DaemonStub {
         self.record_call(format!("detach {attachment_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
             id: attachment_id.to_string(),
-            node_id: NODE.to_string(),
+            node_id: NODE.into(),
             container_id: None,
             remove: true,
             ..Default::default()

@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
 use skep_model::volume_inventory::{ALL_VOLUMES, Inventory};
-use skep_model::{Change, ForgetVolume, Node, NodeState};
+use skep_model::{Change, ForgetVolume, Node, NodeId, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover;
@@ -123,7 +123,7 @@ impl<'a> NodeClient<'a> {
         let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
         hosts.extend(retained.map(|node_id| self.state.name_of_node(node_id)));
         if query.flag("forget") && !hosts.is_empty() {
-            self.forget(name, "").await?;
+            self.forget(name, NodeId::NONE).await?;
             return ok(&VolumeRemoved {
                 node: hosts.join(", "),
             });
@@ -176,10 +176,10 @@ impl<'a> NodeClient<'a> {
     }
 
     /// Removes the swarm's record of the volume on the node `node_id`, or on all nodes if `node_id` is empty.
-    async fn forget(&self, name: &str, node_id: &str) -> Result<(), ApiError> {
+    async fn forget(&self, name: &str, node_id: &NodeId) -> Result<(), ApiError> {
         let change = Change::ForgetVolume(ForgetVolume {
             volume: name.to_string(),
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
         });
         require_manager(self.api.daemon.membership())?
             .propose(change)

@@ -9,7 +9,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
 };
-use skep_model::{Cluster, ClusterSpec, LogPosition, Node, Subject};
+use skep_model::{Cluster, ClusterSpec, LogPosition, Node, NodeId, Subject};
 use time::{Duration, OffsetDateTime};
 
 use super::subject::{SERIAL_NUMBER, key_digest, role_name, serial_number};
@@ -42,7 +42,7 @@ pub enum AuthorityError {
     MakeRequest(#[source] rcgen::Error),
     #[error("sign the certificate of node {node_id}")]
     Sign {
-        node_id: String,
+        node_id: NodeId,
         #[source]
         source: rcgen::Error,
     },
@@ -107,13 +107,13 @@ impl Authority {
             source,
         };
         let role = role_name(subject.role());
-        let names = vec![role.to_string(), subject.node_id.clone()];
+        let names = vec![role.to_string(), subject.node_id.to_string()];
         let mut params = CertificateParams::new(names).map_err(sign_error)?;
         params.not_before = date(0);
         params.not_after = date(now.saturating_add(lifetime.whole_seconds()));
         params.distinguished_name = DistinguishedName::new();
         let name = &mut params.distinguished_name;
-        name.push(DnType::CommonName, &subject.node_id);
+        name.push(DnType::CommonName, subject.node_id.as_str());
         name.push(DnType::OrganizationalUnitName, role);
         name.push(DnType::OrganizationName, &subject.cluster_id);
         name.push(

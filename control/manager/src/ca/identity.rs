@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::{CertClaims, Role};
+use skep_model::{CertClaims, NodeId, Role};
 
 use super::UnlockKey;
 use super::subject::parse_claims;
@@ -19,7 +19,7 @@ use super::subject::parse_claims;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The certificate's common name (CN).
-    pub node_id: String,
+    pub node_id: NodeId,
     /// The certificate's organization (O).
     pub cluster_id: String,
     /// The certificate's organizational unit (OU): `swarm-manager` or `swarm-worker`.
@@ -80,7 +80,7 @@ impl Identity {
     }
 
     /// The node id of the identity in a directory. Works even while the key is locked.
-    pub fn stored_node_id(directory: &Path) -> Result<Option<String>, IdentityError> {
+    pub fn stored_node_id(directory: &Path) -> Result<Option<NodeId>, IdentityError> {
         let names = Identity::stored_claims(directory)?;
         Ok(names.map(|names| names.subject.node_id))
     }

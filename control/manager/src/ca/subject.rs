@@ -36,7 +36,7 @@ pub fn parse_claims(der: &[u8]) -> Option<CertClaims> {
     let serial = x509_parser::oid_registry::OID_X509_SERIALNUMBER;
     let (since, raft_id, issued) = parse_serial_number(&single_value(name.iter_by_oid(&serial))?)?;
     let subject = Subject {
-        node_id: single_value(name.iter_common_name())?,
+        node_id: single_value(name.iter_common_name())?.into(),
         cluster_id: single_value(name.iter_organization())?,
         raft_id,
         since,

@@ -43,7 +43,7 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
 
 /// Finds the node that the token belongs to, among the nodes that were imported from Docker Swarm and have
 /// yet to join. Each of them has its own token. Returns the node's id and role.
-pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
+pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(NodeId, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {
         let role = unmigrated_nodes::claimable_role(node)?;

@@ -91,13 +91,19 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
         Body::CreateAttachment(create) => {
             from_worker(
                 world,
-                Change::CreateAttachment(CreateAttachment { node_id, ..create }),
+                Change::CreateAttachment(CreateAttachment {
+                    node_id: node_id.into(),
+                    ..create
+                }),
             );
         }
         Body::UpdateAttachment(update) => {
             from_worker(
                 world,
-                Change::UpdateAttachment(UpdateAttachment { node_id, ..update }),
+                Change::UpdateAttachment(UpdateAttachment {
+                    node_id: node_id.into(),
+                    ..update
+                }),
             );
         }
         Body::Issue(request) => join(world, *request),
@@ -123,12 +129,13 @@ fn handle_message(world: &mut World, payload: AgentMessage) {
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
     dispatcher.begin(&mut queue);
     let session = dispatcher
-        .open(WORKER, None, NodeStatus::default())
+        .open(&WORKER.into(), None, NodeStatus::default())
         .unwrap()
         .unwrap();
     // The opening node status is empty, and is skipped.
     assert!(queue.try_recv().is_ok());
-    let handled = dispatcher.handle_message(WORKER, session.id, payload);
+    let worker = WORKER.into();
+    let handled = dispatcher.handle_message(&worker, session.id, payload);
     handled.now_or_never().expect("the queue has capacity");
     while let Ok(event) = queue.try_recv() {
         let change = match event {
@@ -181,7 +188,7 @@ fn join(world: &mut World, request: IssueRequest) {
         assert!(awaited_node(&world.state, &request.token).is_none());
     }
     let node = Node {
-        id: "joined".to_string(),
+        id: "joined".into(),
         spec: NodeSpec {
             availability: request.availability,
             ..NodeSpec::default()
@@ -208,7 +215,7 @@ fn sign(authority: &Authority, der: &[u8]) {
         return;
     };
     let subject = Subject {
-        node_id: WORKER.to_string(),
+        node_id: WORKER.into(),
         cluster_id: "cluster".to_string(),
         raft_id: 0,
         since: LogPosition::default(),

@@ -131,25 +131,25 @@ fn manager_calls() -> Vec<Vec<Body>> {
     let mut spec = service_spec("web");
     spec.task.force_update = 1;
     let create = CreateTask {
-        id: "extra".to_string(),
-        service_id: "id-web".to_string(),
+        id: "extra".into(),
+        service_id: "id-web".into(),
         slot: 3,
         start_not_before: Some(SECOND),
         ..CreateTask::default()
     };
-    let steps = [TaskAction::Create(create), TaskAction::Evict("task1".to_string())];
+    let steps = [TaskAction::Create(create), TaskAction::Evict("task1".into())];
     let steps = steps.map(|action| TaskStep { action: Some(action) }).to_vec();
     let changes = [
         network("other", true),
         Change::UpdateService(UpdateService {
-            id: "id-web".to_string(),
+            id: "id-web".into(),
             version: World::new().state.services["id-web"].meta.version,
             spec,
             rollback: false,
         }),
         Change::PlanTasks(PlanTasks { steps }),
         Change::RemoveNode(RemoveNode {
-            id: WORKER.to_string(),
+            id: WORKER.into(),
             force: true,
         }),
     ];

@@ -30,7 +30,11 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 continue;
             };
             if skew_s != 0 {
-                tracing::warn!(node_id, ahead_s = skew_s, "a node's clock is wrong");
+                tracing::warn!(
+                    node_id = node_id.as_str(),
+                    ahead_s = skew_s,
+                    "a node's clock is wrong"
+                );
             }
             let report = ReportNode {
                 id: node_id.clone(),
@@ -38,7 +42,11 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             };
             if let Err(error) = log.propose(Change::ReportNode(report)).await {
-                tracing::warn!(node_id, error = %chain(&error), "cannot record that a node's clock is wrong");
+                tracing::warn!(
+                    node_id = node_id.as_str(),
+                    error = %chain(&error),
+                    "cannot record that a node's clock is wrong"
+                );
             }
         }
     }

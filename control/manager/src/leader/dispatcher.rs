@@ -50,12 +50,12 @@ struct Inner {
     since: Option<Instant>,
     next_id: u64,
     heartbeat: Option<Duration>,
-    sessions: BTreeMap<String, Session>,
+    sessions: BTreeMap<NodeId, Session>,
     /// When each node last sent a heartbeat or opened a session. An entry stays after its session ends. See
     /// also [`Dispatcher::extend_heartbeat`].
-    last_heartbeats: BTreeMap<String, Instant>,
+    last_heartbeats: BTreeMap<NodeId, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
-    clock_offsets: BTreeMap<String, Nanos>,
+    clock_offsets: BTreeMap<NodeId, Nanos>,
 }
 
 struct Session {
@@ -150,7 +150,7 @@ impl Dispatcher {
     /// Fails if another machine has a session as this node.
     pub fn open(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
@@ -166,7 +166,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// Fails if another machine has a session as this node, and sent a heartbeat recently.
-    pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
+    pub fn check_source(&self, node_id: &NodeId, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
         let inner = self.inner.lock();
         let max_age = inner.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD) * 2;
         let is_alive = inner
@@ -182,7 +182,7 @@ impl Dispatcher {
 
     fn open_checked(
         &self,
-        node_id: &str,
+        node_id: &NodeId,
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Option<OpenedSession> {
@@ -207,8 +207,8 @@ impl Dispatcher {
             ended: ended.clone(),
             progress: Progress::default(),
         };
-        inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
-        if let Some(older) = inner.sessions.insert(node_id.to_string(), session) {
+        inner.last_heartbeats.insert(node_id.clone(), Instant::now());
+        if let Some(older) = inner.sessions.insert(node_id.clone(), session) {
             older.finish();
         }
         drop(inner);
@@ -223,7 +223,7 @@ impl Dispatcher {
     }
 
     /// Handles a message from a node's session.
-    pub async fn handle_message(&self, node_id: &str, id: u64, message: AgentMessage) {
+    pub async fn handle_message(&self, node_id: &NodeId, id: u64, message: AgentMessage) {
         let ended = {
             let mut inner = self.inner.lock();
             let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
@@ -241,9 +241,9 @@ impl Dispatcher {
             // As in Swarm, only heartbeats prove that a node is alive. If reports counted too, a node that
             // dies right after a report would be detected up to one period later.
             if let AgentMessage::Heartbeat(heartbeat) = &message {
-                inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
+                inner.last_heartbeats.insert(node_id.clone(), Instant::now());
                 let offset = heartbeat.now.saturating_sub(self.clock.now());
-                inner.clock_offsets.insert(node_id.to_string(), offset);
+                inner.clock_offsets.insert(node_id.clone(), offset);
             }
             ended
         };
@@ -254,7 +254,7 @@ impl Dispatcher {
                     .iter_mut()
                     .for_each(|report| size_limits::truncate_status(&mut report.status));
                 NodeEvent::Tasks {
-                    node_id: node_id.to_string(),
+                    node_id: node_id.clone(),
                     session: id,
                     reports,
                 }
@@ -272,7 +272,7 @@ impl Dispatcher {
 
     /// Keeps setting the node's last heartbeat time to now. Runs while the event queue is full, because the
     /// node's heartbeats are not read then. Never returns.
-    async fn extend_heartbeat(&self, node_id: &str) {
+    async fn extend_heartbeat(&self, node_id: &NodeId) {
         loop {
             let started_at = Instant::now();
             tokio::time::sleep(HEARTBEAT_EXTENSION_INTERVAL).await;
@@ -284,7 +284,7 @@ impl Dispatcher {
 
     /// Ends the node's session if it still has this id. That does not mark the node as down; only missed
     /// heartbeats do.
-    pub fn close(&self, node_id: &str, id: u64) {
+    pub fn close(&self, node_id: &NodeId, id: u64) {
         let mut inner = self.inner.lock();
         if inner
             .sessions
@@ -299,7 +299,7 @@ impl Dispatcher {
     }
 
     /// Ends a node's session, whatever its id.
-    pub fn drop_session(&self, node_id: &str) {
+    pub fn drop_session(&self, node_id: &NodeId) {
         if let Some(session) = self.inner.lock().sessions.remove(node_id) {
             session.finish();
             self.wake.notify_one();
@@ -307,7 +307,7 @@ impl Dispatcher {
     }
 
     /// Forwards another manager's request to a node, if this manager leads.
-    pub async fn forward_request(&self, node_id: &str, request: ManagerMessage) -> ForwardResponse {
+    pub async fn forward_request(&self, node_id: &NodeId, request: ManagerMessage) -> ForwardResponse {
         let is_leader = self.leader_since().is_some();
         let is_sent = is_leader && self.send_request(node_id, request).await;
         ForwardResponse {
@@ -318,7 +318,7 @@ impl Dispatcher {
 
     /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session
     /// here, or the session ends.
-    async fn send_request(&self, node_id: &str, request: ManagerMessage) -> bool {
+    async fn send_request(&self, node_id: &NodeId, request: ManagerMessage) -> bool {
         let queue = |session: &Session| (session.requests.clone(), session.ended.clone());
         let Some((requests, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
             return false;
@@ -338,7 +338,7 @@ impl Dispatcher {
                 .try_send(ManagerMessage::Seen(proof.clone()))
                 .is_err()
             {
-                tracing::debug!(node_id, "a slow node misses a commit proof");
+                tracing::debug!(node_id = node_id.as_str(), "a slow node misses a commit proof");
             }
         }
     }
@@ -348,7 +348,7 @@ impl Dispatcher {
         self.inner.lock().since
     }
 
-    pub fn liveness(&self, node_id: &str) -> NodeLiveness {
+    pub fn liveness(&self, node_id: &NodeId) -> NodeLiveness {
         let inner = self.inner.lock();
         NodeLiveness {
             last_heartbeat: inner.last_heartbeats.get(node_id).copied(),
@@ -360,13 +360,13 @@ impl Dispatcher {
     }
 
     /// The clock offset of each node that has sent a heartbeat, all relative to the same clock.
-    pub fn clock_offsets(&self) -> BTreeMap<String, Nanos> {
+    pub fn clock_offsets(&self) -> BTreeMap<NodeId, Nanos> {
         self.inner.lock().clock_offsets.clone()
     }
 
     /// For each connected node that has tested its network, returns the indexes of the nodes with which it
     /// cannot communicate in one or both directions.
-    pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
+    pub fn unreachable_peers(&self) -> BTreeMap<NodeId, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
         let reported =
@@ -378,7 +378,7 @@ impl Dispatcher {
 
     /// For each connected node, returns the Raft index up to which it has applied the state to its network
     /// tables.
-    pub fn applied_indexes(&self) -> BTreeMap<String, u64> {
+    pub fn applied_indexes(&self) -> BTreeMap<NodeId, u64> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
         sessions
@@ -400,7 +400,10 @@ impl Inner {
         for (node_id, session) in &self.sessions {
             // A node with a full queue times out, and gets the period in its next session.
             if session.messages.try_send(message.clone()).is_err() {
-                tracing::debug!(node_id, "a slow node misses the new heartbeat period");
+                tracing::debug!(
+                    node_id = node_id.as_str(),
+                    "a slow node misses the new heartbeat period"
+                );
             }
         }
     }
@@ -443,7 +446,7 @@ pub fn heartbeat_period(state: &ClusterState) -> Duration {
 pub enum NodeEvent {
     Node(Box<ReportNode>),
     Tasks {
-        node_id: String,
+        node_id: NodeId,
         session: u64,
         reports: Vec<TaskReport>,
     },

@@ -77,7 +77,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 continue;
             };
             tracing::info!(
-                node_id = node.id,
+                node_id = node.id.as_str(),
                 state = ?verdict.state,
                 "a node's heartbeats changed its state"
             );
@@ -105,6 +105,6 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
 async fn record(log: &impl Log, report: ReportNode) {
     let node_id = report.id.clone();
     if let Err(error) = log.propose(Change::ReportNode(report)).await {
-        tracing::warn!(node_id, error = %chain(&error), "cannot record a node's state");
+        tracing::warn!(node_id = node_id.as_str(), error = %chain(&error), "cannot record a node's state");
     }
 }

@@ -23,7 +23,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
     #[error("node {0} is not a manager of this swarm")]
-    NotManager(String),
+    NotManager(NodeId),
     #[error("{}", LOSS_OF_QUORUM)]
     LossOfQuorum,
     #[error("{}", LAST_MANAGER)]
@@ -82,7 +82,7 @@ impl Members {
         self.group.membership().voter_ids().collect()
     }
 
-    pub(super) fn node(&self, node_id: &str) -> Option<Arc<Node>> {
+    pub(super) fn node(&self, node_id: &NodeId) -> Option<Arc<Node>> {
         self.group.state().borrow().nodes.get(node_id).cloned()
     }
 
@@ -164,7 +164,7 @@ impl Members {
 
     /// Handles a node that leaves the swarm: marks it as permanently down, and removes a manager from Raft.
     /// Fails if the other managers would have no quorum.
-    pub async fn leave(&self, node_id: &str) -> Result<(), MemberError> {
+    pub async fn leave(&self, node_id: &NodeId) -> Result<(), MemberError> {
         self.check_leading()?;
         let Some(node) = self.node(node_id) else {
             return Ok(());
@@ -195,9 +195,9 @@ impl Members {
 
     /// Marks the node as having left. Clears its manager address, so that it can be removed and nobody dials
     /// it.
-    async fn report_left(&self, node_id: &str) -> Result<(), MemberError> {
+    async fn report_left(&self, node_id: &NodeId) -> Result<(), MemberError> {
         let report = ReportNode {
-            id: node_id.to_string(),
+            id: node_id.clone(),
             state: Some(NodeState::Down as i32),
             message: Some("the node left the swarm".to_string()),
             manager_address: Some(String::new()),
@@ -208,14 +208,14 @@ impl Members {
     }
 
     /// Removes the record of a node that never completed its join. The node gets a new id at its next join.
-    pub(super) async fn forget(&self, node_id: &str) -> Result<(), MemberError> {
+    pub(super) async fn forget(&self, node_id: &NodeId) -> Result<(), MemberError> {
         self.report_left(node_id).await?;
         self.remove_node(node_id).await
     }
 
     /// Removes a node, unless it was imported from Docker Swarm. An imported node stays, because its host may
     /// retry the join, and because tasks wait for its volumes.
-    async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
+    async fn remove_node(&self, node_id: &NodeId) -> Result<(), MemberError> {
         if self
             .node(node_id)
             .is_some_and(|node| node.imported_role.is_some())
@@ -223,7 +223,7 @@ impl Members {
             return Ok(());
         }
         let remove = RemoveNode {
-            id: node_id.to_string(),
+            id: node_id.clone(),
             force: true,
         };
         self.propose(Change::RemoveNode(remove)).await
@@ -234,7 +234,7 @@ impl Members {
         self.remove_member(node.raft_id).await?;
         // If the leader has just removed itself, the next leader finishes the demotion.
         self.check_leading()?;
-        tracing::info!(node_id = node.id, "demoted");
+        tracing::info!(node_id = node.id.as_str(), "demoted");
         let report = ReportNode {
             id: node.id.clone(),
             demoted: true,

@@ -33,7 +33,7 @@ pub async fn propose(
     let mut events = events.lock().await;
     let mut throttle = Throttle::default();
     loop {
-        let mut batches: BTreeMap<String, NodeBatch> = BTreeMap::new();
+        let mut batches: BTreeMap<NodeId, NodeBatch> = BTreeMap::new();
         let Some(first) = events.recv().await else {
             return;
         };
@@ -52,7 +52,7 @@ pub async fn propose(
     }
 }
 
-fn add_to_batch(batches: &mut BTreeMap<String, NodeBatch>, event: NodeEvent) {
+fn add_to_batch(batches: &mut BTreeMap<NodeId, NodeBatch>, event: NodeEvent) {
     match event {
         NodeEvent::Node(mut report) => {
             let entry = batches.entry(report.id.clone()).or_default();
@@ -75,11 +75,11 @@ fn add_to_batch(batches: &mut BTreeMap<String, NodeBatch>, event: NodeEvent) {
     }
 }
 
-async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, batch: NodeBatch) {
+async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: NodeId, batch: NodeBatch) {
     if let Some(report) = batch.node
         && let Err(error) = log.propose(Change::ReportNode(report)).await
     {
-        tracing::warn!(node_id, error = %chain(&error), "cannot record a node's status");
+        tracing::warn!(node_id = node_id.as_str(), error = %chain(&error), "cannot record a node's status");
         dispatcher.drop_session(&node_id);
     }
     if batch.reports.is_empty() {
@@ -93,14 +93,18 @@ async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, b
         Ok(_) => {}
         Err(ControlError::Refused(refused)) => {
             tracing::warn!(
-                node_id,
+                node_id = node_id.as_str(),
                 reason = refused.message,
                 "reports of a node were refused"
             );
         }
         Err(error) => {
             // The reports may or may not be in the log. The node resends them in its next session.
-            tracing::warn!(node_id, error = %chain(&error), "cannot record a node's reports");
+            tracing::warn!(
+                node_id = node_id.as_str(),
+                error = %chain(&error),
+                "cannot record a node's reports"
+            );
             dispatcher.close(&node_id, batch.session);
         }
     }

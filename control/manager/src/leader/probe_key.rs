@@ -40,7 +40,7 @@ pub async fn rotate(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             warn_at = Instant::now() + WARN_INTERVAL;
         } else if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
-            let nodes: Vec<&str> =
+            let nodes: Vec<&NodeId> =
                 lagging_nodes(&current, &applied_indexes, change.map_or(0, |c| c.since)).collect();
             tracing::warn!(
                 ?nodes,

@@ -25,12 +25,16 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             });
             tracing::info!(
-                node_id = id,
+                node_id = id.as_str(),
                 is_cut_off,
                 "overlay networks between a node and most others"
             );
             if let Err(error) = log.propose(change).await {
-                tracing::warn!(node_id = id, error = %chain(&error), "cannot record whether a node is cut off");
+                tracing::warn!(
+                    node_id = id.as_str(),
+                    error = %chain(&error),
+                    "cannot record whether a node is cut off"
+                );
             }
         }
     }

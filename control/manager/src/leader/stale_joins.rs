@@ -20,9 +20,16 @@ pub async fn remove(group: Arc<Group>, members: Arc<Members>) {
         let state = group.state().borrow().clone();
         let listed: BTreeSet<u64> = group.membership().nodes().map(|(id, _)| *id).collect();
         for node_id in overdue(&state, &listed, group.clock().now()) {
-            tracing::info!(node_id, "removing a node that joined and was never in session");
+            tracing::info!(
+                node_id = node_id.as_str(),
+                "removing a node that joined and was never in session"
+            );
             if let Err(error) = members.forget(node_id).await {
-                tracing::warn!(node_id, error = %chain(&error), "remove a node that was never in session");
+                tracing::warn!(
+                    node_id = node_id.as_str(),
+                    error = %chain(&error),
+                    "remove a node that was never in session"
+                );
             }
         }
     }

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use skep_model::TaskId;
+
 /// Tracks the Raft index up to which one node has applied the state.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
@@ -55,8 +57,8 @@ impl Progress {
 /// removal. A task is released once every session has applied that index. It stays released until it leaves
 /// `withdrawn`, because a node that connects later never gets the task in its tables.
 pub fn release(
-    released: &mut BTreeSet<String>,
-    withdrawn: impl IntoIterator<Item = (String, u64)>,
+    released: &mut BTreeSet<TaskId>,
+    withdrawn: impl IntoIterator<Item = (TaskId, u64)>,
     applied: impl IntoIterator<Item = u64>,
 ) -> bool {
     let applied = applied.into_iter().min().unwrap_or(u64::MAX);
@@ -109,7 +111,7 @@ mod tests {
     #[test]
     fn release_waits_for_last_session_and_is_final() {
         let mut released = BTreeSet::new();
-        let tasks = || [("t".to_string(), 10)];
+        let tasks = || [("t".into(), 10)];
         assert!(!release(&mut released, tasks(), [10, 9]));
         assert!(release(&mut released, tasks(), [10, 11]));
         assert!(!release(&mut released, tasks(), [10, 0]));

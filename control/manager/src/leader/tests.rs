@@ -133,7 +133,7 @@ impl Script {
         spec.task.container.image = "busybox:latest".to_string();
         spec.task.container.stop_grace_period = Some(120 * SECOND);
         let id = "web".to_string();
-        self.apply(Change::CreateService(CreateService { id, spec }))
+        self.apply(Change::CreateService(CreateService { id: id.into(), spec }))
             .unwrap();
     }
 }
@@ -150,7 +150,7 @@ impl Leader {
     fn with_nodes(node_ids: &[&str]) -> Leader {
         let nodes = (1..).zip(node_ids).map(|(index, id)| {
             let node = Node {
-                id: id.to_string(),
+                id: (*id).into(),
                 index,
                 state: NodeState::Ready as i32,
                 had_session: true,
@@ -197,7 +197,7 @@ impl Leader {
     }
 
     fn open_with(&self, node_id: &'static str, hello: NodeStatus) -> Session {
-        let opened = self.dispatcher.open(node_id, None, hello);
+        let opened = self.dispatcher.open(&node_id.into(), None, hello);
         Session {
             dispatcher: self.dispatcher.clone(),
             node_id,
@@ -220,9 +220,8 @@ struct Session {
 
 impl Session {
     fn send(&self, message: AgentMessage) {
-        let handled = self
-            .dispatcher
-            .handle_message(self.node_id, self.opened.id, message);
+        let node_id = self.node_id.into();
+        let handled = self.dispatcher.handle_message(&node_id, self.opened.id, message);
         handled.now_or_never().expect("the queue has capacity");
     }
 

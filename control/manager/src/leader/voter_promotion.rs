@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use parking_lot::{Mutex, MutexGuard};
 use skep_common::chain;
-use skep_model::{Node, ReportNode, Role};
+use skep_model::{Node, NodeId, ReportNode, Role};
 use tokio::time::{Instant, timeout};
 
 use super::member_removal::{MemberError, Members};
@@ -120,12 +120,12 @@ impl Joins {
     ///
     /// # Errors
     /// The join has failed and was undone, or a voter cannot be reached at its new address.
-    pub async fn join(&self, node_id: &str, address: Option<&str>) -> Result<JoinStatus, MemberError> {
+    pub async fn join(&self, node_id: &NodeId, address: Option<&str>) -> Result<JoinStatus, MemberError> {
         if !self.group.is_leader() {
             return Ok(JoinStatus::Undecided);
         }
         let node = self.members.node(node_id);
-        let node = node.ok_or_else(|| MemberError::NotManager(node_id.to_string()))?;
+        let node = node.ok_or_else(|| MemberError::NotManager(node_id.clone()))?;
         let member = Member {
             node_id: node.id.clone(),
             address: address.unwrap_or(&node.manager_address).to_string(),
@@ -147,7 +147,7 @@ impl Joins {
                 Err(failure) => failure,
             },
         };
-        tracing::warn!(node_id, error = %chain(&failure), "a join has to be tried again");
+        tracing::warn!(node_id = node_id.as_str(), error = %chain(&failure), "a join has to be tried again");
         Ok(JoinStatus::Undecided)
     }
 
@@ -233,7 +233,10 @@ impl Joins {
     /// Removes a new member from the Raft group and the list of managers. With `remove_node`, also removes
     /// the node. Fails if the new member has become a voter in the meantime.
     async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
-        tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
+        tracing::warn!(
+            node_id = node.id.as_str(),
+            "a manager could not join: taking it out again"
+        );
         let _guard = self.members.lock_changes().await;
         self.members.remove_learner(node.raft_id).await?;
         self.attempts.end(node.raft_id, self.group.term());

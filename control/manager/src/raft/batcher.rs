@@ -215,7 +215,7 @@ mod tests {
         let command = Command {
             now: number,
             change: Some(Change::CreateNetwork(CreateNetwork {
-                id: "n".repeat(bytes),
+                id: "n".repeat(bytes).into(),
                 ..Default::default()
             })),
             request_id: None,

@@ -10,6 +10,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Config, ConfigError, SnapshotPolicy};
 use parking_lot::Mutex;
 use skep_common::chain;
+use skep_model::NodeId;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,7 +33,7 @@ pub(super) const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     pub raft_id: u64,
-    pub node_id: String,
+    pub node_id: NodeId,
     /// `host:port`.
     pub address: String,
 }
@@ -60,7 +61,7 @@ pub struct LogStats {
 pub struct Group {
     raft: Raft,
     raft_id: u64,
-    node_id: String,
+    node_id: NodeId,
     clock: Arc<SwarmClock>,
     peers: Arc<Peers>,
     history: History,
@@ -78,7 +79,7 @@ impl Group {
     pub async fn open(
         directory: &Path,
         cluster_id: &str,
-        node_id: &str,
+        node_id: &NodeId,
         raft_id: u64,
         peers: Arc<Peers>,
         clock: Clock,
@@ -97,7 +98,7 @@ impl Group {
         Ok(Arc::new(Group {
             raft,
             raft_id,
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             clock: Arc::new(SwarmClock::new(clock)),
             peers,
             history,

@@ -71,7 +71,7 @@ impl LeaderTransfer {
         self.yielded_term.store(group.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
         let is_done = request_take_over(group, raft_id, &successor).await;
-        tracing::info!(to = successor.node_id, is_done, "handed the lead over");
+        tracing::info!(to = successor.node_id.as_str(), is_done, "handed the lead over");
         is_done
     }
 

@@ -20,7 +20,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
-use skep_model::MAX_MESSAGE_SIZE;
+use skep_model::{MAX_MESSAGE_SIZE, NodeId};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -75,10 +75,10 @@ pub struct Peers {
 /// The open channels of one kind, by node id and address.
 struct Channels {
     dialer: Dialer,
-    open: Mutex<BTreeMap<(String, String), Channel>>,
+    open: Mutex<BTreeMap<(NodeId, String), Channel>>,
 }
 
-fn key(member: &Member) -> (String, String) {
+fn key(member: &Member) -> (NodeId, String) {
     (member.node_id.clone(), member.address.clone())
 }
 

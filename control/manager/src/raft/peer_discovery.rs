@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_model::Subject;
+use skep_model::{NodeId, Subject};
 use tokio::time::{sleep, timeout};
 
 use super::group::Group;
@@ -30,7 +30,7 @@ pub async fn run(group: Arc<Group>) {
         sleep(POLL_INTERVAL).await;
         let membership = group.membership();
         let members: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
-        let is_listed = |id: &str, at: &str| members.iter().any(|m| m.node_id == id && m.address == at);
+        let is_listed = |id: &NodeId, at: &str| members.iter().any(|m| m.node_id == id && m.address == at);
         group.peers().dialer().overrides().retain(is_listed);
         let has_stopped = group.halted().borrow().is_some();
         if !has_stopped && group.leaderless_for() >= LEADERLESS_THRESHOLD {

@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn golden_bytes_of_an_entry() {
         let member = Member {
-            node_id: "n".to_string(),
+            node_id: "n".into(),
             address: "a:1".to_string(),
         };
         let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, member)]));

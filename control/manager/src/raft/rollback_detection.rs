@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_common::chain;
-use skep_model::CommitProof;
+use skep_model::{CommitProof, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::group::Group;
@@ -135,7 +135,7 @@ pub async fn persist_high_water_mark(group: &Arc<Group>) {
 
 /// Handles a node's report of the latest log index that it has seen. A leader that is behind this index
 /// halts, so that nothing is built on its outdated state.
-pub async fn check_node_index(proposer: &Proposer, node_id: &str, proof: &CommitProof) {
+pub async fn check_node_index(proposer: &Proposer, node_id: &NodeId, proof: &CommitProof) {
     let group = proposer.group();
     let state = group.state().borrow().clone();
     let is_valid_proof = state

@@ -412,7 +412,7 @@ mod tests {
     #[tokio::test]
     async fn entry_is_hashed_once_and_duplicate_command_keeps_first_response() {
         let directory = tempfile::tempdir().unwrap();
-        let sealer = Sealer::open(&directory.path().join("key"), "swarm", "node", None).unwrap();
+        let sealer = Sealer::open(&directory.path().join("key"), "swarm", &"node".into(), None).unwrap();
         let path = directory.path().join("snapshot");
         let mut machine = StateMachine::open(&path, Arc::new(sealer), LATEST, Halt::default()).unwrap();
         let command = |number| Command {

@@ -9,6 +9,7 @@ use openraft::ConfigError;
 use openraft::error::RaftError;
 use redb::DatabaseError;
 use skep_common::disk;
+use skep_model::NodeId;
 
 use super::high_water_mark::HighWaterMark;
 use super::leader_lease::LeaderLease;
@@ -75,12 +76,12 @@ impl StoreOptions {
         self,
         directory: &Path,
         cluster_id: &str,
-        node_id: &str,
+        node_id: &NodeId,
         raft_id: u64,
     ) -> Result<OpenedStore, GroupError> {
         let directory = directory.to_path_buf();
         let cluster_id = cluster_id.to_string();
-        let local_id = node_id.to_string();
+        let local_id = node_id.clone();
         let store_dir = directory.clone();
         let opening = move || -> Result<OpenedStore, GroupError> {
             let unlock = self.unlock.as_ref();

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use skep_cipher::Cipher;
 use skep_common::disk;
+use skep_model::NodeId;
 use zeroize::Zeroizing;
 
 use crate::ca::UnlockKey;
@@ -81,7 +82,7 @@ pub struct Sealer {
     keys: BTreeMap<u32, Cipher>,
     current: u32,
     cluster_id: String,
-    node_id: String,
+    node_id: NodeId,
 }
 
 impl Sealer {
@@ -90,7 +91,7 @@ impl Sealer {
     pub fn open(
         path: &Path,
         cluster_id: &str,
-        node_id: &str,
+        node_id: &NodeId,
         unlock: Option<&UnlockKey>,
     ) -> Result<Sealer, SealError> {
         let file = match read_keys(path)? {
@@ -109,7 +110,7 @@ impl Sealer {
             keys,
             current: file.current,
             cluster_id: cluster_id.to_string(),
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
         })
     }
 
@@ -320,21 +321,21 @@ mod tests {
     fn record_is_bound_to_its_position() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("raft.key");
-        let sealer = Sealer::open(&path, "swarm", "node", None).unwrap();
+        let sealer = Sealer::open(&path, "swarm", &"node".into(), None).unwrap();
         let sealed = sealer.seal("log", 7, 3, b"secret").unwrap();
         assert!(!sealed.windows(6).any(|window| window == b"secret"));
-        let again = Sealer::open(&path, "swarm", "node", None).unwrap();
+        let again = Sealer::open(&path, "swarm", &"node".into(), None).unwrap();
         assert_eq!(again.unseal("log", 7, &sealed).unwrap(), (3, b"secret".to_vec()));
         assert!(again.unseal("log", 8, &sealed).is_err());
         assert!(again.unseal("meta", 7, &sealed).is_err());
         assert!(
-            Sealer::open(&path, "other", "node", None)
+            Sealer::open(&path, "other", &"node".into(), None)
                 .unwrap()
                 .unseal("log", 7, &sealed)
                 .is_err()
         );
         assert!(
-            Sealer::open(&path, "swarm", "other", None)
+            Sealer::open(&path, "swarm", &"other".into(), None)
                 .unwrap()
                 .unseal("log", 7, &sealed)
                 .is_err()
@@ -345,14 +346,14 @@ mod tests {
     fn locked_file_needs_its_key_and_keeps_data_keys() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("raft.key");
-        let sealed = Sealer::open(&path, "swarm", "node", None)
+        let sealed = Sealer::open(&path, "swarm", &"node".into(), None)
             .unwrap()
             .seal("log", 7, 3, b"secret")
             .unwrap();
         let key = UnlockKey::new([1; 32]);
         let next = UnlockKey::new([2; 32]);
         relock(&path, None, &[Some(&key)]).unwrap();
-        let opened = |key: Option<&UnlockKey>| Sealer::open(&path, "swarm", "node", key);
+        let opened = |key: Option<&UnlockKey>| Sealer::open(&path, "swarm", &"node".into(), key);
         assert!(matches!(opened(None), Err(SealError::Locked)));
         assert!(matches!(opened(Some(&next)), Err(SealError::Locked)));
         assert!(matches!(drop_other_locks(&path, None), Err(SealError::Locked)));
@@ -370,7 +371,7 @@ mod tests {
     #[test]
     fn detects_every_flipped_byte() {
         let directory = tempfile::tempdir().unwrap();
-        let sealer = Sealer::open(&directory.path().join("raft.key"), "swarm", "node", None).unwrap();
+        let sealer = Sealer::open(&directory.path().join("raft.key"), "swarm", &"node".into(), None).unwrap();
         let sealed = sealer.seal("log", 7, 3, b"secret").unwrap();
         for position in 0..sealed.len() {
             let mut bytes = sealed.clone();

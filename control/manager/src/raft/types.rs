@@ -6,6 +6,7 @@ use std::io::Cursor;
 use openraft::{Entry, EntryPayload};
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use skep_model::NodeId;
 
 use super::runtime::Runtime;
 
@@ -20,10 +21,11 @@ pub struct ApplyResponse(pub Vec<Vec<u8>>);
 
 /// A member of the Raft group. Its protobuf tags are stored on disk and must never change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+#[prost(prost_path = "skep_model::wire")]
 pub struct Member {
     /// The CN of the member's certificate. A connection to a peer with another CN is refused.
-    #[prost(string, tag = "1")]
-    pub node_id: String,
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
     /// The member's `host:port`.
     #[prost(string, tag = "2")]
     pub address: String,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
+use skep_model::NodeId;
 
 /// Max number of candidate addresses (hints) that are kept. The oldest is dropped first.
 const MAX_HINTS: usize = 16;
@@ -21,7 +22,7 @@ pub struct AddressOverrides {
 #[derive(Default)]
 struct Inner {
     /// For each node id, the address in the membership and the current address.
-    moved: BTreeMap<String, (String, String)>,
+    moved: BTreeMap<NodeId, (String, String)>,
     /// Candidate addresses at which a manager may be reachable.
     hints: VecDeque<String>,
 }
@@ -49,20 +50,25 @@ impl AddressOverrides {
 
     /// Records that a manager has moved from `listed`, its address in the Raft membership, to the address
     /// `now`.
-    pub fn record(&self, node_id: &str, listed: &str, now: &str) {
+    pub fn record(&self, node_id: &NodeId, listed: &str, now: &str) {
         let mut inner = self.inner.lock();
         if listed == now {
             inner.moved.remove(node_id);
             return;
         }
         let new = (listed.to_string(), now.to_string());
-        if inner.moved.insert(node_id.to_string(), new.clone()) != Some(new) {
-            tracing::info!(node_id, listed, now, "a manager is at another address");
+        if inner.moved.insert(node_id.clone(), new.clone()) != Some(new) {
+            tracing::info!(
+                node_id = node_id.as_str(),
+                listed,
+                now,
+                "a manager is at another address"
+            );
         }
     }
 
     /// Forgets the managers for which `is_listed(node id, old address)` is no longer true.
-    pub fn retain(&self, is_listed: impl Fn(&str, &str) -> bool) {
+    pub fn retain(&self, is_listed: impl Fn(&NodeId, &str) -> bool) {
         let mut inner = self.inner.lock();
         inner
             .moved
@@ -98,13 +104,13 @@ mod tests {
     #[test]
     fn override_ends_when_manager_returns_or_is_relisted() {
         let overrides = AddressOverrides::default();
-        overrides.record("n1", "a:1", "b:1");
+        overrides.record(&"n1".into(), "a:1", "b:1");
         assert_eq!(overrides.resolve("n1", "a:1"), "b:1");
         assert_eq!(overrides.resolve("n1", "c:1"), "c:1");
         assert_eq!(overrides.resolve("n2", "a:1"), "a:1");
-        overrides.record("n1", "a:1", "a:1");
+        overrides.record(&"n1".into(), "a:1", "a:1");
         assert_eq!(overrides.resolve("n1", "a:1"), "a:1");
-        overrides.record("n1", "a:1", "b:1");
+        overrides.record(&"n1".into(), "a:1", "b:1");
         overrides.retain(|_, listed| listed != "a:1");
         assert_eq!(overrides.resolve("n1", "a:1"), "a:1");
     }

@@ -25,10 +25,10 @@ impl NodeStatus {
     }
 
     /// Returns the change that records this status in the swarm's state.
-    pub(crate) fn report(&self, node_id: &str) -> ReportNode {
+    pub(crate) fn report(&self, node_id: &NodeId) -> ReportNode {
         let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
         ReportNode {
-            id: node_id.to_string(),
+            id: node_id.clone(),
             state: Some(self.state() as i32),
             message: Some(self.problems()),
             description: self.description.clone(),

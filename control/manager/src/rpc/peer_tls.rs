@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
-use skep_model::MovePeer;
+use skep_model::{MovePeer, NodeId};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::byte_stream::ByteStream;
@@ -24,7 +24,7 @@ pub async fn connect_peer(
 ) -> io::Result<ByteStream> {
     let mut config = tls::member_config(identity).map_err(io::Error::other)?;
     config.alpn_protocols.clear();
-    let name = ServerName::try_from(peer.node_id.clone()).map_err(io::Error::other)?;
+    let name = ServerName::try_from(peer.node_id.to_string()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(Arc::new(config))
         .connect(name, transport)
         .await?;
@@ -45,7 +45,7 @@ pub async fn accept_peer(
     transport: ByteStream,
     identity: &Identity,
     peers: &[MovePeer],
-) -> io::Result<(ByteStream, String)> {
+) -> io::Result<(ByteStream, NodeId)> {
     let config = tls::server_config(identity).map_err(io::Error::other)?;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(transport).await?;
     let node_id = verify_peer(stream.get_ref().1.peer_certificates(), identity, peers)?;
@@ -56,7 +56,7 @@ fn verify_peer(
     certificates: Option<&[CertificateDer<'_>]>,
     identity: &Identity,
     peers: &[MovePeer],
-) -> io::Result<String> {
+) -> io::Result<NodeId> {
     let names =
         tls::peer_claims(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
     let found = names.and_then(|names| {

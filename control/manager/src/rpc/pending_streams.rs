@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skep_model::NodeId;
 use skep_model::id::object_id;
 use tokio::sync::oneshot;
 
@@ -23,7 +24,7 @@ pub struct PendingStreams<T> {
 }
 
 struct Waiter<T> {
-    node_id: String,
+    node_id: NodeId,
     sender: oneshot::Sender<T>,
     /// Whether the node has responded to another request in the current wait period.
     is_node_busy: bool,
@@ -80,11 +81,11 @@ impl<T> Default for PendingStreams<T> {
 
 impl<T> PendingStreams<T> {
     /// Registers a request for a stream from `node_id`.
-    pub fn register(self: &Arc<PendingStreams<T>>, node_id: &str) -> Pending<T> {
+    pub fn register(self: &Arc<PendingStreams<T>>, node_id: &NodeId) -> Pending<T> {
         let (sender, receiver) = oneshot::channel();
         let id = object_id(rand::random());
         let waiter = Waiter {
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             sender,
             is_node_busy: false,
         };
@@ -100,7 +101,7 @@ impl<T> PendingStreams<T> {
 
     /// Removes the request `id` of `node_id`, and returns the sender that delivers the stream. Returns `None`
     /// if nobody is waiting for it.
-    pub fn take(&self, id: &str, node_id: &str) -> Option<oneshot::Sender<T>> {
+    pub fn take(&self, id: &str, node_id: &NodeId) -> Option<oneshot::Sender<T>> {
         let mut waiting = self.waiting.lock();
         if waiting.get(id)?.node_id != node_id {
             return None;
@@ -119,11 +120,11 @@ mod tests {
     #[tokio::test]
     async fn only_requested_node_may_respond_once() {
         let inbox = Arc::new(PendingStreams::default());
-        let waiter = inbox.register("n1");
+        let waiter = inbox.register(&"n1".into());
         let id = waiter.id().to_string();
-        assert!(inbox.take(&id, "n2").is_none());
-        let sender = inbox.take(&id, "n1").unwrap();
-        assert!(inbox.take(&id, "n1").is_none());
+        assert!(inbox.take(&id, &"n2".into()).is_none());
+        let sender = inbox.take(&id, &"n1".into()).unwrap();
+        assert!(inbox.take(&id, &"n1".into()).is_none());
         sender.send("a log").unwrap();
         assert_eq!(waiter.wait().await, Some("a log"));
     }
@@ -131,13 +132,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_waits_for_busy_node_but_not_silent_node() {
         let inbox = Arc::new(PendingStreams::default());
-        let waiters: Vec<_> = (0..10).map(|_| inbox.register("slow")).collect();
+        let waiters: Vec<_> = (0..10).map(|_| inbox.register(&"slow".into())).collect();
         let ids: Vec<String> = waiters.iter().map(|waiter| waiter.id().to_string()).collect();
-        let silent = inbox.register("dead");
+        let silent = inbox.register(&"dead".into());
         let node = async {
             for id in &ids {
                 tokio::time::sleep(SILENCE_TIMEOUT / 2).await;
-                inbox.take(id, "slow").unwrap().send(()).unwrap();
+                inbox.take(id, &"slow".into()).unwrap().send(()).unwrap();
             }
         };
         let responses = futures_util::future::join_all(waiters.into_iter().map(Pending::wait));
@@ -149,9 +150,9 @@ mod tests {
     #[test]
     fn dropped_waiter_is_unregistered() {
         let inbox = Arc::new(PendingStreams::<()>::default());
-        let waiter = inbox.register("n1");
+        let waiter = inbox.register(&"n1".into());
         let id = waiter.id().to_string();
         drop(waiter);
-        assert!(inbox.take(&id, "n1").is_none());
+        assert!(inbox.take(&id, &"n1".into()).is_none());
     }
 }

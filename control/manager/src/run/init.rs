@@ -54,7 +54,7 @@ pub async fn init(
     integrity::prepare(state_dir, Step::Init)?;
     let authority = Authority::generate()?;
     let subject = Subject {
-        node_id: object_id(rand::random()),
+        node_id: object_id(rand::random()).into(),
         cluster_id: object_id(rand::random()),
         raft_id: 1,
         since: LogPosition {
@@ -173,7 +173,7 @@ fn first_command(
         InitCluster {
             cluster,
             node,
-            ingress_network_id: object_id(rand::random()),
+            ingress_network_id: object_id(rand::random()).into(),
             ingress_subnet: String::new(),
         }
         .into(),

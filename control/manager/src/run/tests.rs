@@ -165,7 +165,7 @@ impl Node {
 
 fn network(name: &str) -> Change {
     Change::CreateNetwork(CreateNetwork {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: NetworkSpec {
             name: name.to_string(),
             labels: BTreeMap::new(),
@@ -490,7 +490,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     one.write("app").await.unwrap();
     let request = CreateAttachment {
         id: object_id(rand::random()),
-        node_id: "somebody-else".to_string(),
+        node_id: "somebody-else".into(),
         network: "app".to_string(),
         ..Default::default()
     };

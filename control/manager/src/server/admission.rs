@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skep_model::NodeId;
 use skep_orchestrator::state::ClusterState;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ struct Inner {
     nodes: BTreeSet<Source>,
     /// The source of each node's latest authenticated connection. A NAT router may make it differ from the
     /// address in the state.
-    last_sources: BTreeMap<String, Source>,
+    last_sources: BTreeMap<NodeId, Source>,
 }
 
 impl Default for AdmissionControl {
@@ -71,9 +72,9 @@ impl AdmissionControl {
     }
 
     /// Records that the connection has authenticated as `node_id`, and frees its slot.
-    pub fn mark_authenticated(&self, slot: &ConnectionSlot, node_id: &str) {
+    pub fn mark_authenticated(&self, slot: &ConnectionSlot, node_id: &NodeId) {
         let mut inner = self.inner.lock();
-        inner.last_sources.insert(node_id.to_string(), slot.0.source);
+        inner.last_sources.insert(node_id.clone(), slot.0.source);
         inner.unauthenticated.remove(slot.0.id);
     }
 

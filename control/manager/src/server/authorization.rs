@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use parking_lot::Mutex;
-use skep_model::{CertClaims, Roster, Subject};
+use skep_model::{CertClaims, NodeId, Roster, Subject};
 use skep_orchestrator::authorization::{Access, Denied, View};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -112,7 +112,7 @@ pub struct Authorizer {
     connections: Mutex<Vec<Connection>>,
     /// The rate and call limits of each node, by node id. A budget outlives connections, so reconnecting does
     /// not refill it.
-    budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
+    budgets: Mutex<BTreeMap<NodeId, Arc<Budget>>>,
 }
 
 impl Authorizer {
@@ -210,7 +210,10 @@ impl Authorizer {
                 _ => {}
             }
             let node_id = &connection.claims.subject.node_id;
-            tracing::info!(node_id, "the node lost its access: closing a connection");
+            tracing::info!(
+                node_id = node_id.as_str(),
+                "the node lost its access: closing a connection"
+            );
             let token = connection.token.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(CLOSE_GRACE_PERIOD).await;
@@ -220,15 +223,11 @@ impl Authorizer {
         });
     }
 
-    pub(super) fn budget(&self, node_id: &str) -> Arc<Budget> {
-        self.budgets
-            .lock()
-            .entry(node_id.to_string())
-            .or_default()
-            .clone()
+    pub(super) fn budget(&self, node_id: &NodeId) -> Arc<Budget> {
+        self.budgets.lock().entry(node_id.clone()).or_default().clone()
     }
 
-    pub(super) fn has_max_connections(&self, node_id: &str) -> bool {
+    pub(super) fn has_max_connections(&self, node_id: &NodeId) -> bool {
         let connections = self.connections.lock();
         let open = connections.iter().filter(|connection| {
             connection.claims.subject.node_id == node_id && !connection.token.is_cancelled()

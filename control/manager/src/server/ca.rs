@@ -45,7 +45,12 @@ impl ServerState {
     }
 
     /// Signs a certificate for the node, based on its record in `state`.
-    fn sign(&self, state: &ClusterState, request: &SigningRequest, node_id: &str) -> Result<String, Status> {
+    fn sign(
+        &self,
+        state: &ClusterState,
+        request: &SigningRequest,
+        node_id: &NodeId,
+    ) -> Result<String, Status> {
         let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(node_id)) else {
             return Err(Status::unavailable("this manager does not know the node yet"));
         };
@@ -59,7 +64,7 @@ impl ServerState {
     fn issue_response(
         &self,
         key_request: &SigningRequest,
-        node_id: &str,
+        node_id: &NodeId,
         raft_id: u64,
     ) -> Result<Response<IssueResponse>, Status> {
         let state = self.group.state().borrow().clone();

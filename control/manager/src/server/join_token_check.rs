@@ -3,7 +3,7 @@
 //! `rpc/core/join_limiter.rs`.
 
 use skep_model::id::object_id;
-use skep_model::{Cluster, Role};
+use skep_model::{Cluster, NodeId, Role};
 use tonic::{Extensions, Status};
 
 use super::ServerState;
@@ -12,10 +12,10 @@ use crate::ca::token;
 use crate::ca::token_auth::{TokenGrant, token_digest, validate_token};
 
 /// Derives a joining node's id from its key, so that a retry gets the same id.
-pub fn node_id(csr_pem: &str) -> String {
+pub fn node_id(csr_pem: &str) -> NodeId {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&token_digest(csr_pem)[..16]);
-    object_id(bytes)
+    object_id(bytes).into()
 }
 
 impl ServerState {
@@ -52,7 +52,7 @@ impl ServerState {
     /// Recognizes a retried join whose first response was lost. Returns the id and Raft id of the node that
     /// was already created for `key`, so that the retry does not consume the token again. The id differs from
     /// `node_id` if the node was imported from Docker Swarm.
-    pub(super) fn find_created_node(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
+    pub(super) fn find_created_node(&self, node_id: &NodeId, key: &[u8]) -> Option<(NodeId, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();
         let node =

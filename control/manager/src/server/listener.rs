@@ -284,7 +284,7 @@ async fn handshake(
             }
             if !server_state.authorizer.track_connection(&claims, token) {
                 tracing::info!(
-                    node_id,
+                    node_id = node_id.as_str(),
                     "refused a connection of a node that is none of the swarm"
                 );
                 if !server_state.authorizer.belongs_to_swarm(&claims) {

@@ -4,6 +4,7 @@
 
 use std::pin::Pin;
 
+use skep_model::NodeId;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,6 +26,7 @@ impl Logs for ServerState {
         request: Request<ForwardLogRequest>,
     ) -> Result<Response<ForwardResponse>, Status> {
         let ForwardLogRequest { node_id, request } = request.into_inner();
+        let node_id = NodeId::from(node_id);
         let log_request = request.unwrap_or_default();
         let forwarded = self
             .leader_runner
@@ -66,7 +68,7 @@ impl Logs for ServerState {
 async fn forward_log(
     mut chunks: Streaming<LogChunk>,
     reader: &mpsc::Sender<Result<Vec<u8>, LogError>>,
-    node_id: &str,
+    node_id: &NodeId,
 ) {
     loop {
         let chunk = match chunks.message().await {
@@ -74,7 +76,11 @@ async fn forward_log(
             Ok(Some(chunk)) if !chunk.failure.is_empty() => Err(LogError::Unreadable(chunk.failure)),
             Ok(Some(chunk)) => Ok(chunk.data),
             Err(status) => {
-                tracing::debug!(node_id, error = status.message(), "a log stream was interrupted");
+                tracing::debug!(
+                    node_id = node_id.as_str(),
+                    error = status.message(),
+                    "a log stream was interrupted"
+                );
                 Err(LogError::Disconnected(node_id.to_string()))
             }
         };

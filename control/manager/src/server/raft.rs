@@ -87,7 +87,7 @@ impl Raft for ServerState {
         };
         check_sender(&claims.subject, vote.leader)?;
         self.check_recipient(first.to)?;
-        tracing::info!(from = claims.subject.node_id, "receiving a snapshot");
+        tracing::info!(from = claims.subject.node_id.as_str(), "receiving a snapshot");
         let mut data = first.data;
         while let Some(chunk) = chunks.message().await? {
             if data.len() + chunk.data.len() > MAX_SNAPSHOT_SIZE {

@@ -9,6 +9,7 @@
 use std::pin::Pin;
 
 use skep_common::chain;
+use skep_model::NodeId;
 use skep_orchestrator::local_image;
 use skep_orchestrator::state::ClusterState;
 use tokio::io::copy_bidirectional_with_sizes;
@@ -33,6 +34,7 @@ impl ReverseTunnel for ServerState {
         request: Request<ForwardTunnelRequest>,
     ) -> Result<Response<ForwardResponse>, Status> {
         let ForwardTunnelRequest { node_id, request } = request.into_inner();
+        let node_id = NodeId::from(node_id);
         let tunnel_request = request.unwrap_or_default();
         let forwarded = self
             .leader_runner
@@ -74,10 +76,10 @@ impl ReverseTunnel for ServerState {
         let id = first_message(&mut chunks, "a relay begins with its id").await?.id;
         let state = self.group.state().borrow().clone();
         let (to, tunnel_request) = match id.split_once('@') {
-            Some((image, source)) => (source, image_request(&state, &node_id, image)?),
+            Some((image, source)) => (source.into(), image_request(&state, &node_id, image)?),
             None => move_request(&state, &node_id, &id)?,
         };
-        let target = self.node_requests.open(to, tunnel_request).await;
+        let target = self.node_requests.open(&to, tunnel_request).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut target = target.ok_or_else(|| Status::unavailable("the other node does not respond"))?;
         let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
@@ -95,7 +97,7 @@ impl ReverseTunnel for ServerState {
 }
 
 /// Returns the request for the node that has a local image, if the image is assigned to the caller.
-fn image_request(state: &ClusterState, caller: &str, image: &str) -> Result<TunnelRequest, Status> {
+fn image_request(state: &ClusterState, caller: &NodeId, image: &str) -> Result<TunnelRequest, Status> {
     if !local_image::assigned(state, caller).contains(image) {
         return Err(Status::not_found("the image is not assigned to this node"));
     }
@@ -106,11 +108,7 @@ fn image_request(state: &ClusterState, caller: &str, image: &str) -> Result<Tunn
 }
 
 /// Returns the target of a move or a replication and the request for it, if the caller is the source.
-fn move_request<'a>(
-    state: &'a ClusterState,
-    caller: &str,
-    id: &str,
-) -> Result<(&'a str, TunnelRequest), Status> {
+fn move_request(state: &ClusterState, caller: &NodeId, id: &str) -> Result<(NodeId, TunnelRequest), Status> {
     let volume_move = state
         .volume_moves
         .get(id)
@@ -129,5 +127,5 @@ fn move_request<'a>(
         move_id: id.to_string(),
         ..TunnelRequest::default()
     };
-    Ok((to, request))
+    Ok((to.clone(), request))
 }

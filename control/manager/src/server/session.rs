@@ -120,7 +120,11 @@ impl Dispatcher for ServerState {
                     }
                     Ok(None) => break,
                     Err(status) => {
-                        tracing::info!(node_id, error = status.message(), "a node's session failed");
+                        tracing::info!(
+                            node_id = node_id.as_str(),
+                            error = status.message(),
+                            "a node's session failed"
+                        );
                         break;
                     }
                 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::finding::Finding;
+use crate::{NodeId, TaskId};
 
 /// The response to `GET /skep/status`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -71,7 +72,7 @@ pub enum SwarmStatus {
     Starting,
     Inactive,
     Locked {
-        node_id: String,
+        node_id: NodeId,
     },
     Pending {
         error: String,
@@ -105,7 +106,7 @@ pub struct MemberStatus {
     pub role: String,
     pub role_error: String,
     pub storage_error: String,
-    pub node_id: String,
+    pub node_id: NodeId,
     pub hostname: Option<String>,
     pub cluster_id: String,
     pub address: String,
@@ -160,7 +161,7 @@ pub struct NetworkStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerSummary {
-    pub id: String,
+    pub id: NodeId,
     pub hostname: String,
     pub address: String,
     pub index: u32,
@@ -170,7 +171,7 @@ pub struct PeerSummary {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskSummary {
-    pub id: String,
+    pub id: TaskId,
     pub name: String,
     pub desired: String,
     pub state: String,

@@ -3,6 +3,7 @@
 //! assignments are defined in `assignment.rs`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{self, DecodeContext, WireType};
@@ -22,6 +23,7 @@ use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
 use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
 use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
+use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
 /// One message of the assignment stream. If the node's assignments are not at the index `applies_to`, the
 /// node restarts the stream.
@@ -60,13 +62,15 @@ pub trait Assignment {
     fn insert_into(self, assignments: &mut Assignments);
 }
 
-/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the
-/// protobuf tag, and the key of an assignment.
+/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the types of the key
+/// and the assignment, the protobuf tag, and the key of an assignment.
 macro_rules! items {
-    ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
+    ($($(#[$doc:meta])* $kind:ident: $key_type:ty => $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
         /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs
         /// that its tasks use, the networks that it hosts, and the data that every node needs.
         #[derive(Clone, PartialEq, Message)]
+        #[prost(prost_path = "crate::wire")]
+        #[prost(skip_debug)]
         pub struct Assignments {
             /// The swarm-wide settings. Absent until the node has received its first set.
             #[prost(message, optional, tag = "1")]
@@ -74,8 +78,18 @@ macro_rules! items {
             $(
                 $(#[$doc])*
                 #[prost(btree_map = "string, message", tag = $tag)]
-                pub $kind: BTreeMap<String, $item>,
+                pub $kind: BTreeMap<$key_type, $item>,
             )+
+        }
+
+        // prost's `Debug` accepts only `String` keys.
+        impl fmt::Debug for Assignments {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct("Assignments")
+                    .field("swarm", &self.swarm)
+                    $(.field(stringify!($kind), &self.$kind))+
+                    .finish()
+            }
         }
 
         $(
@@ -140,56 +154,58 @@ macro_rules! items {
 
 items! {
     /// All nodes, this one included.
-    peers: PeerAssignment = "2", |peer| peer.node_id.clone();
+    peers: NodeId => PeerAssignment = "2", |peer| peer.node_id.clone();
     /// All services with ports published through the mesh.
-    published: PublishedServiceAssignment = "3", |service| service.service_id.clone();
-    floating_ips: FloatingIpAssignment = "4", |address| address.id.clone();
+    published: ServiceId => PublishedServiceAssignment = "3", |service| service.service_id.clone();
+    floating_ips: String => FloatingIpAssignment = "4", |address| address.id.clone();
     /// Networks that this node hosts.
-    networks: NetworkAssignment = "5", |network| network.network_id.clone();
+    networks: NetworkId => NetworkAssignment = "5", |network| network.network_id.clone();
     /// Services on a network that this node hosts.
-    services: ServiceAssignment = "6", |service| format!("{}/{}", service.network_id, service.service_id);
+    services: String => ServiceAssignment = "6",
+        |service| format!("{}/{}", service.network_id, service.service_id);
     /// Tasks and attachments of all nodes on a network that this node hosts.
-    endpoints: EndpointAssignment = "7", |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
+    endpoints: String => EndpointAssignment = "7",
+        |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
     /// This node's tasks that have not ended.
-    tasks: TaskAssignment = "8", |task| task.id.clone();
+    tasks: TaskId => TaskAssignment = "8", |task| task.id.clone();
     /// This node's tasks that have ended and are still in the swarm's history.
-    ended: EndedTaskAssignment = "9", |task| task.task_id.clone();
+    ended: TaskId => EndedTaskAssignment = "9", |task| task.task_id.clone();
     /// The network attachments of this node's standalone containers.
-    attachments: AttachmentAssignment = "10", |attachment| attachment.id.clone();
+    attachments: String => AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
-    payloads: PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
+    payloads: String => PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
     /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and
     /// `challenges`.
-    gateways: GatewayAssignment = "12", |gateway| gateway.service_id.clone();
+    gateways: ServiceId => GatewayAssignment = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
-    exposed: ExposedServiceAssignment = "13", |service| service.service_id.clone();
-    certificates: CertificateAssignment = "14", |certificate| certificate.id.clone();
-    challenges: ChallengeAssignment = "15", |challenge| challenge.id.clone();
+    exposed: ServiceId => ExposedServiceAssignment = "13", |service| service.service_id.clone();
+    certificates: String => CertificateAssignment = "14", |certificate| certificate.id.clone();
+    challenges: String => ChallengeAssignment = "15", |challenge| challenge.id.clone();
     /// DNS zones for clients outside of the swarm.
-    zones: ZoneAssignment = "16", |zone| zone.name.clone();
+    zones: String => ZoneAssignment = "16", |zone| zone.name.clone();
     /// Services that have names in the DNS zones. Empty while there is no zone.
-    named: ServiceDnsAssignment = "17", |service| service.service_id.clone();
+    named: ServiceId => ServiceDnsAssignment = "17", |service| service.service_id.clone();
     /// The published ports with an allow list. Empty while the swarm has no network policy.
-    restricted_ports: RestrictedPortsAssignment = "22", |service| service.service_id.clone();
+    restricted_ports: ServiceId => RestrictedPortsAssignment = "22", |service| service.service_id.clone();
     /// The deny list of published ports.
-    deny_list: DenyShard = "26", |shard| shard.id.clone();
+    deny_list: String => DenyShard = "26", |shard| shard.id.clone();
     /// The proxies in front of the gateway. Empty while `deny_list` is empty.
-    trusted_proxies: TrustedProxyAssignment = "27", |proxy| proxy.network.to_string();
+    trusted_proxies: String => TrustedProxyAssignment = "27", |proxy| proxy.network.to_string();
     /// Moves of volumes from or to this node.
-    moves: MoveAssignment = "30", |of| of.id.clone();
+    moves: String => MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.
-    volume_jobs: VolumeJobAssignment = "31", |item| item.job.id.clone();
+    volume_jobs: String => VolumeJobAssignment = "31", |item| item.job.id.clone();
     /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to
     /// restore, and never writes it to disk.
-    repositories: RepositoryAssignment = "33", |repository| repository.location.clone();
+    repositories: String => RepositoryAssignment = "33", |repository| repository.location.clone();
     /// The volume replications in which this node is the source or the standby.
-    replications: ReplicationAssignment = "34", |replication| replication.id.clone();
+    replications: String => ReplicationAssignment = "34", |replication| replication.id.clone();
     /// The volume leases for which this node is the holder or a witness.
-    leases: LeaseAssignment = "35", |lease| lease.terms.id.clone();
+    leases: String => LeaseAssignment = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.
-    volumes: VolumeAssignment = "36", |volume| volume.expected.name.clone();
+    volumes: String => VolumeAssignment = "36", |volume| volume.expected.name.clone();
     /// The pending request for a volume scan (at most one).
-    volume_scans: VolumeScanAssignment = "37", |scan| scan.index.to_string();
+    volume_scans: String => VolumeScanAssignment = "37", |scan| scan.index.to_string();
 }
 
 /// The changes that turn one set into another.
@@ -316,10 +332,10 @@ impl FromIterator<Assignments> for Assignments {
     }
 }
 
-fn filter_entries<T: Clone>(
-    entries: &BTreeMap<String, T>,
-    predicate: impl Fn(&String, &T) -> bool,
-) -> BTreeMap<String, T> {
+fn filter_entries<K: Ord + Clone, T: Clone>(
+    entries: &BTreeMap<K, T>,
+    predicate: impl Fn(&K, &T) -> bool,
+) -> BTreeMap<K, T> {
     let chosen = entries.iter().filter(|(key, value)| predicate(key, value));
     chosen.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

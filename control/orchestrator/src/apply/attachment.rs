@@ -14,7 +14,7 @@ use crate::network::container_routers;
 use crate::state::{ClusterState, Quarantine};
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) -> ApplyResult {
-    if state.attachments.contains_key(&c.id) || state.tasks.contains_key(&c.id) {
+    if state.attachments.contains_key(&c.id) || state.tasks.contains_key(c.id.as_str()) {
         return Err(duplicate("attachment", &c.id));
     }
     if !state.nodes.contains_key(&c.node_id) {
@@ -22,7 +22,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
     }
     let network = state
         .networks
-        .get(&c.network)
+        .get(c.network.as_str())
         .or_else(|| state.network_named(&c.network))
         .cloned()
         .ok_or_else(|| not_found("network", &c.network))?;

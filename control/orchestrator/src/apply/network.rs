@@ -43,7 +43,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> 
         )
     };
     for subnet in ipam.iter().filter_map(|config| config.subnet.parse().ok()) {
-        state.quarantined.remove(&(String::new(), subnet));
+        state.quarantined.remove(&(NetworkId::new(), subnet));
     }
     let network = Network {
         id: c.id.clone(),
@@ -295,7 +295,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> 
     {
         state
             .quarantined
-            .insert((String::new(), subnet), Quarantine::free(at.now));
+            .insert((NetworkId::new(), subnet), Quarantine::free(at.now));
     }
     Ok(Applied::default())
 }

@@ -93,7 +93,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
 /// group. A promoted worker gets a Raft id immediately. It gets a manager address later, when it runs as a
 /// manager.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> ApplyResult {
-    let managers: BTreeSet<String> = state
+    let managers: BTreeSet<NodeId> = state
         .nodes
         .values()
         .filter(|n| n.spec.role() == Role::Manager && !n.manager_address.is_empty())
@@ -277,7 +277,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
     if node.had_session {
         probe_key::mark_exposed(state);
     }
-    let orphans: Vec<String> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
+    let orphans: Vec<TaskId> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
     for id in orphans {
         task_teardown::mark_orphaned(
             state,

@@ -36,8 +36,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     check_networks(state, &c.spec)?;
     policy::check_service(state, &c.spec)?;
     floating_ip::check_labels(state, &c.spec, None)?;
-    check_port_conflicts(state, &c.spec, "")?;
-    check_port_limit(state, &c.spec, "")?;
+    check_port_conflicts(state, &c.spec, ServiceId::NONE)?;
+    check_port_limit(state, &c.spec, ServiceId::NONE)?;
     check_references(state, &c.spec.task.container)?;
     let name = &c.spec.name;
     if state.service_named(name).is_some() || state.services.contains_key(&c.id) {
@@ -208,7 +208,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     for vip in &service.vips {
         state.quarantine(&vip.network_id, vip.address, Quarantine::free(at.now));
     }
-    let tasks: Vec<String> = state.tasks.by(By::Service, &c.id).map(|t| t.id.clone()).collect();
+    let tasks: Vec<TaskId> = state.tasks.by(By::Service, &c.id).map(|t| t.id.clone()).collect();
     for id in tasks {
         task_teardown::raise_desired_state(state, at, &id, TaskState::Remove);
     }
@@ -250,7 +250,11 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
 /// differ. Services without a floating IP count as having the same address. Services may always share a
 /// host-mode port, because their tasks can run on different nodes (swarmkit manager/controlapi/service.go
 /// `checkPortConflicts`).
-fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, service_id: &str) -> Result<(), Rejection> {
+fn check_port_conflicts(
+    state: &ClusterState,
+    spec: &ServiceSpec,
+    service_id: &ServiceId,
+) -> Result<(), Rejection> {
     let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let requested = requested.iter().filter(|p| p.published_port != 0);
     let requested: BTreeMap<(i32, u32), &PortConfig> =
@@ -330,14 +334,10 @@ fn allocate_vips(
         return Ok(Vec::new());
     }
     let ingress = state.ingress().filter(|_| uses_ingress(&service.ports));
-    let requested = networks_of(&service.spec).iter().map(|n| n.target.as_str());
+    let requested = networks_of(&service.spec).iter().map(|n| &n.target);
     let requested = requested.filter(|id| !state.is_node_local(id));
-    let network_ids: Vec<&str> = ingress
-        .map(|n| n.id.as_str())
-        .into_iter()
-        .chain(requested)
-        .collect();
-    let allocated: BTreeSet<&str> = service.vips.iter().map(|v| v.network_id.as_str()).collect();
+    let network_ids: Vec<&NetworkId> = ingress.map(|n| &n.id).into_iter().chain(requested).collect();
+    let allocated: BTreeSet<&NetworkId> = service.vips.iter().map(|v| &v.network_id).collect();
     let mut allocator = None;
     let mut vips = Vec::new();
     for id in network_ids {
@@ -356,7 +356,7 @@ fn allocate_vips(
         let addresses = addresses
             .ok_or_else(|| failed_precondition("could not find an available IP while allocating VIP"))?;
         vips.extend(addresses.into_iter().map(|address| VirtualIp {
-            network_id: id.to_string(),
+            network_id: id.clone(),
             address,
         }));
     }

@@ -30,23 +30,23 @@ struct PlanContext {
     before: ClusterState,
     addresses: AddressAllocator,
     /// The slots of each service, by service id. Filled lazily, when a step needs the service.
-    services: BTreeMap<String, Slots>,
+    services: BTreeMap<ServiceId, Slots>,
 }
 
 /// Tracks which slots of one service are occupied, and which nodes have their data.
 struct Slots {
     /// The number of tasks that should run, keyed by (slot, node id). The node id is set only for tasks
     /// without a slot.
-    live: BTreeMap<(u64, String), usize>,
+    live: BTreeMap<(u64, NodeId), usize>,
     /// The id of the node that holds a slot's local volumes.
-    data_nodes: BTreeMap<u64, String>,
+    data_nodes: BTreeMap<u64, NodeId>,
     /// The service's name and labels. They are allocated for the first new task, and later tasks share them.
     annotations: Option<Shared<Annotations>>,
 }
 
 /// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where
 /// the slot's newest task ran.
-fn data_nodes_by_slot(state: &ClusterState, service_id: &str) -> BTreeMap<u64, String> {
+fn data_nodes_by_slot(state: &ClusterState, service_id: &ServiceId) -> BTreeMap<u64, NodeId> {
     let mut newest: BTreeMap<u64, &Task> = BTreeMap::new();
     for task in state.tasks.by(By::Service, service_id).filter(|t| {
         placement_labels::has_local_data(&t.spec) || local_volumes::labelled_dirs(state, t).next().is_some()
@@ -124,9 +124,9 @@ impl PlanContext {
         }
     }
 
-    fn slots(&mut self, service_id: &str) -> &mut Slots {
+    fn slots(&mut self, service_id: &ServiceId) -> &mut Slots {
         let state = &self.before;
-        self.services.entry(service_id.to_string()).or_insert_with(|| {
+        self.services.entry(service_id.clone()).or_insert_with(|| {
             let mut live = BTreeMap::new();
             for task in state
                 .tasks
@@ -163,12 +163,12 @@ impl PlanContext {
     }
 }
 
-fn slot_key(task: &Task) -> (u64, String) {
+fn slot_key(task: &Task) -> (u64, NodeId) {
     let node_id = match slot_key_of(task) {
-        SlotKey::Slot(_) => "",
+        SlotKey::Slot(_) => NodeId::NONE,
         SlotKey::Node(id) => id,
     };
-    (task.slot, node_id.to_string())
+    (task.slot, node_id.clone())
 }
 
 /// Creates a task unless its slot is full. A slot therefore never has two tasks that should run, except
@@ -177,7 +177,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;
     };
-    let taken = state.tasks.contains_key(&step.id) || state.attachments.contains_key(&step.id);
+    let taken = state.tasks.contains_key(&step.id) || state.attachments.contains_key(step.id.as_str());
     let preassigned = !step.node_id.is_empty();
     if preassigned && !state.nodes.contains_key(&step.node_id) {
         return;
@@ -266,7 +266,7 @@ fn new_status(at: ApplyContext, state: TaskState, message: &str) -> TaskStatus {
 
 /// Gives the task an address on each of its networks. If any network is full, the task gets an error and no
 /// addresses. On node-local networks, the node's Engine allocates the address.
-fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, allocator: &mut AddressAllocator) {
+fn allocate(state: &mut ClusterState, at: ApplyContext, id: &TaskId, allocator: &mut AddressAllocator) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state != TaskState::New as i32 || !should_run(task) {
         return;
@@ -296,7 +296,7 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, allocator: &mu
         task.status.err = ERR_NO_ADDRESS.to_string();
     }
     at.touch(&mut task.meta);
-    state.tasks.insert(id.to_string(), Arc::new(task));
+    state.tasks.insert(id.clone(), Arc::new(task));
 }
 
 /// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips
@@ -330,7 +330,7 @@ fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, alloc
 }
 
 /// Disconnects the gateway's tasks from a network that is being removed.
-pub(super) fn disconnect_gateway(state: &mut ClusterState, at: ApplyContext, network_id: &str) {
+pub(super) fn disconnect_gateway(state: &mut ClusterState, at: ApplyContext, network_id: &NetworkId) {
     let is_joined = |task: &&Arc<Task>| {
         task.networks
             .iter()

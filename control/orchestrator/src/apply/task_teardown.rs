@@ -10,7 +10,7 @@ use crate::state::*;
 
 /// Raises the task's desired state. If this stops a running task, also withdraws the task from DNS and load
 /// balancing.
-pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str, desired: TaskState) {
+pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &TaskId, desired: TaskState) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.desired_state >= desired as i32 {
         return;
@@ -29,13 +29,13 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str,
     if had_addresses && !holds_addresses(&task) {
         quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
     }
-    state.tasks.insert(id.to_string(), Arc::new(task));
+    state.tasks.insert(id.clone(), Arc::new(task));
 }
 
 /// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node
 /// may keep running the container until it reaches a manager again, so the task's addresses get a long
 /// quarantine.
-pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;
     };
@@ -54,7 +54,7 @@ pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &str) {
 }
 
 /// Marks a task as orphaned because its node has been down too long.
-pub fn orphan_unreachable(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn orphan_unreachable(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     let lost = state
         .tasks
         .get(id)
@@ -68,7 +68,7 @@ pub fn orphan_unreachable(state: &mut ClusterState, at: ApplyContext, id: &str) 
 /// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). This
 /// withdraws the task from DNS and load balancing. The node stops the task after the orchestrator has marked
 /// the task as unwanted.
-pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     let Some(mut task) = state.tasks.edit(id) else {
         return;
     };
@@ -88,7 +88,7 @@ pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &str) {
 }
 
 /// Records that an evicted task has stopped on its node.
-pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     let Some(task) = state.tasks.get(id) else { return };
     let mut task = Task::clone(task);
     let had_addresses = holds_addresses(&task);
@@ -97,12 +97,12 @@ pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &str) {
     if had_addresses {
         quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
     }
-    state.tasks.insert(id.to_string(), Arc::new(task));
+    state.tasks.insert(id.clone(), Arc::new(task));
 }
 
 /// Marks a task as orphaned: no node will report on the task any more. The task's addresses are not reused
 /// before `until`.
-pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &str, text: &str, until: Timestamp) {
+pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &TaskId, text: &str, until: Timestamp) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state >= TaskState::Orphaned as i32 {
         return;
@@ -117,7 +117,7 @@ pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &str, text:
     if had_addresses {
         quarantine_task_addresses(state, &task, &Quarantine::reserved(&task.node_id, until));
     }
-    state.tasks.insert(id.to_string(), Arc::new(task));
+    state.tasks.insert(id.clone(), Arc::new(task));
 }
 
 pub fn quarantine_task_addresses(state: &mut ClusterState, task: &Task, quarantine: &Quarantine) {

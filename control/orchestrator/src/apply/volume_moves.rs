@@ -68,7 +68,7 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, c: &StartMoves) -> Appl
         moves.insert(requested.id.clone(), Arc::new(stored));
     }
     let is_open =
-        |volume_move: &VolumeMove, id: &String| state.nodes.contains_key(id) && volume_move.involves(id);
+        |volume_move: &VolumeMove, id: &NodeId| state.nodes.contains_key(id) && volume_move.involves(id);
     let all = state.volume_moves.values();
     let mut finished: Vec<_> = all
         .filter(|volume_move| {

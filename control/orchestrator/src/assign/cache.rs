@@ -5,6 +5,7 @@
 //! `invalidation.rs` says which objects an assignment depends on. `tests/catalog.rs` compares the catalog
 //! with `assign`.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use skep_model::*;
 use super::invalidation::StaleSet;
 use super::peers::{Peer, Peers};
 use super::view::{NetworkAssignments, NodeAssignments, View};
-use crate::shared_map::SharedMap;
+use crate::shared_map::{Key, SharedMap};
 use crate::state::*;
 use crate::volume_data::local_volumes::is_live;
 use crate::{assign, gateway, secret_config};
@@ -26,21 +27,21 @@ pub struct Catalog {
     revision: u64,
     /// The last revision that changed something for all nodes.
     mod_revision: u64,
-    released: BTreeSet<String>,
+    released: BTreeSet<TaskId>,
     /// The Raft index at which each task was withdrawn from DNS and load balancing, by task id.
-    withdrawn: BTreeMap<String, u64>,
+    withdrawn: BTreeMap<TaskId, u64>,
     swarm: SwarmAssignment,
     peers: Peers,
     /// The peer assignments from the first state that the catalog saw. The previous leader has probably sent
     /// these to the nodes.
     initial_peers: Option<Peers>,
-    published: Records<EncodedAssignment>,
+    published: Records<EncodedAssignment, ServiceId>,
     deny_list: Records<EncodedAssignment>,
     common: Arc<Assignments>,
     /// The assignments for nodes that run the gateway. Empty while no node runs it.
     gateway: Arc<Assignments>,
-    networks: Records<NetworkAssignments>,
-    hosts: SharedMap<String, NodeEntry>,
+    networks: Records<NetworkAssignments, NetworkId>,
+    hosts: SharedMap<NodeId, NodeEntry>,
 }
 
 /// The catalog's state for one node.
@@ -50,7 +51,7 @@ struct NodeEntry {
     mod_revision: u64,
     assignments: NodeAssignments,
     /// The number of the node's live tasks and attachments on each network, by the network's id.
-    networks: BTreeMap<String, usize>,
+    networks: BTreeMap<NetworkId, usize>,
     runs_gateway: bool,
 }
 
@@ -59,20 +60,25 @@ struct NodeEntry {
 struct DirtySet {
     all_nodes: bool,
     /// The ids of the networks whose nodes need an update.
-    networks: BTreeSet<String>,
+    networks: BTreeSet<NetworkId>,
     /// The ids of the nodes that may now need different networks, secrets, configs or attachments.
-    hosts: BTreeSet<String>,
+    hosts: BTreeSet<NodeId>,
     /// The ids of the services whose published-port assignments are stale.
-    services: BTreeSet<String>,
+    services: BTreeSet<ServiceId>,
 }
 
 /// Stores or removes an entry. Returns whether anything has changed.
-fn set<T: PartialEq>(records: &mut Records<T>, id: &str, value: Option<T>) -> bool {
+fn set<T, K, Q>(records: &mut Records<T, K>, id: &Q, value: Option<T>) -> bool
+where
+    T: PartialEq,
+    K: RecordKey + Borrow<Q>,
+    Q: Key + AsRef<str> + ?Sized,
+{
     if records.get(id).map(Arc::as_ref) == value.as_ref() {
         return false;
     }
     match value {
-        Some(value) => records.insert(id.to_string(), Arc::new(value)),
+        Some(value) => records.insert(id.as_ref().into(), Arc::new(value)),
         None => records.remove(id),
     };
     true
@@ -121,7 +127,7 @@ impl Catalog {
     }
 
     /// Sets the ids of the stopping tasks to which no node sends new connections.
-    pub fn set_released(&mut self, released: &BTreeSet<String>) {
+    pub fn set_released(&mut self, released: &BTreeSet<TaskId>) {
         let state = self.state.clone();
         let before = std::mem::replace(&mut self.released, released.clone());
         let tasks = before.symmetric_difference(released).collect();
@@ -136,19 +142,19 @@ impl Catalog {
     }
 
     /// The tasks that are withdrawn ([`assign::is_withdrawn`]), each with the Raft index of its withdrawal.
-    pub fn withdrawn(&self) -> &BTreeMap<String, u64> {
+    pub fn withdrawn(&self) -> &BTreeMap<TaskId, u64> {
         &self.withdrawn
     }
 
     /// Whether the node's assignments are still those in `view`. May return false even if they are.
-    pub fn is_current(&self, node_id: &str, view: &View) -> bool {
+    pub fn is_current(&self, node_id: &NodeId, view: &View) -> bool {
         let host = self.hosts.get(node_id);
         host.is_some_and(|host| view.revision >= self.mod_revision.max(host.mod_revision))
             && view.volumes == self.volumes(node_id)
     }
 
     /// The node's assignments, equal to the result of [`assign::assign`].
-    pub fn view(&self, node_id: &str) -> View {
+    pub fn view(&self, node_id: &NodeId) -> View {
         let entry = self.state.nodes.get(node_id).zip(self.hosts.get(node_id));
         let Some((node, host)) = entry.filter(|_| self.state.cluster.is_some()) else {
             return View::default();
@@ -181,7 +187,7 @@ impl Catalog {
         })
     }
 
-    fn volumes(&self, node_id: &str) -> Option<Arc<Assignments>> {
+    fn volumes(&self, node_id: &NodeId) -> Option<Arc<Assignments>> {
         let assignments = assign::volume_assignments(&self.state, node_id);
         (!assignments.is_empty()).then(|| Arc::new(assignments))
     }
@@ -189,7 +195,7 @@ impl Catalog {
     fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &StaleSet) {
         self.revision += 1;
         let mut dirty = DirtySet::default();
-        dirty.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
+        dirty.hosts.extend(stale.hosts.iter().copied().cloned());
         if let Some(cluster) = new.cluster.as_ref().filter(|_| stale.swarm) {
             let swarm = assign::swarm_assignment(new, cluster);
             dirty.all_nodes |= self.swarm != swarm;
@@ -199,7 +205,7 @@ impl Catalog {
             dirty.all_nodes |= self
                 .peers
                 .set(id, new.nodes.get(*id).map(|node| encode_peer(node)));
-            dirty.hosts.insert(id.to_string());
+            dirty.hosts.insert((*id).clone());
         }
         for (id, _, shard) in old.deny_list.changes_to(&new.deny_list) {
             let shard = shard.map(|shard| EncodedAssignment::new(DenyShard::clone(shard)));
@@ -255,20 +261,26 @@ impl Catalog {
         }
     }
 
-    fn update_network(&mut self, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
+    fn update_network(&mut self, new: &ClusterState, id: &NetworkId, dirty: &mut DirtySet) {
         let Some(network) = new.networks.get(id) else {
             self.networks.remove(id);
             return;
         };
         let assignment = assign::network_assignment(new, network);
         let mut entry = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
-        (entry.id, entry.is_encrypted) = (id.to_string(), assignment.encrypted);
+        (entry.id, entry.is_encrypted) = (id.clone(), assignment.encrypted);
         entry.network = EncodedAssignment::new(assignment);
-        self.networks.insert(id.to_string(), Arc::new(entry));
-        dirty.networks.insert(id.to_string());
+        self.networks.insert(id.clone(), Arc::new(entry));
+        dirty.networks.insert(id.clone());
     }
 
-    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
+    fn update_service(
+        &mut self,
+        old: &ClusterState,
+        new: &ClusterState,
+        id: &ServiceId,
+        dirty: &mut DirtySet,
+    ) {
         let assignments: Vec<ServiceAssignment> = new
             .services
             .get(id)
@@ -291,10 +303,10 @@ impl Catalog {
                 dirty.networks.insert(requested.target.clone());
             }
         }
-        dirty.services.insert(id.to_string());
+        dirty.services.insert(id.clone());
     }
 
-    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
+    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &TaskId, dirty: &mut DirtySet) {
         let task = new.tasks.get(id);
         let before = old.tasks.get(id);
         let versions = before.into_iter().chain(task);
@@ -313,7 +325,7 @@ impl Catalog {
         let is_similar = before
             .zip(task)
             .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || has_same_dependencies(old, new));
-        let node_ids: BTreeSet<&String> = versions.map(|task| &task.node_id).collect();
+        let node_ids: BTreeSet<&NodeId> = versions.map(|task| &task.node_id).collect();
         for node_id in node_ids.into_iter().filter(|id| new.nodes.contains_key(*id)) {
             let task = task.filter(|task| task.node_id == *node_id);
             let assignment = task.and_then(|task| assign::task_assignment(new, task, &self.released));
@@ -338,7 +350,7 @@ impl Catalog {
             }
         }
         match task.filter(|task| assign::is_withdrawn(task)) {
-            Some(task) => self.withdrawn.insert(id.to_string(), task.withdrawn_at),
+            Some(task) => self.withdrawn.insert(id.clone(), task.withdrawn_at),
             None => self.withdrawn.remove(id),
         };
     }
@@ -400,7 +412,7 @@ impl Catalog {
 
     /// Recomputes the state that depends on all tasks and attachments of a node. Adds to `networks` each
     /// network whose set of WireGuard peers changes.
-    fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
+    fn update_host(&mut self, new: &ClusterState, id: &NodeId, networks: &mut BTreeSet<NetworkId>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
         let mut hosted = BTreeMap::new();
@@ -421,7 +433,7 @@ impl Catalog {
             host.networks = hosted;
             host.runs_gateway = assign::live_tasks(new, id).any(assign::runs_gateway);
             host.mod_revision = self.revision;
-            self.hosts.insert(id.to_string(), host);
+            self.hosts.insert(id.clone(), host);
         }
     }
 }
@@ -429,11 +441,11 @@ impl Catalog {
 /// Records whether a node hosts the network `id`. Adds the network to `dirty` if its nodes now need different
 /// WireGuard keys.
 fn set_host(
-    networks: &mut Records<NetworkAssignments>,
-    id: &str,
-    node_id: &str,
+    networks: &mut Records<NetworkAssignments, NetworkId>,
+    id: &NetworkId,
+    node_id: &NodeId,
     hosts: bool,
-    dirty: &mut BTreeSet<String>,
+    dirty: &mut BTreeSet<NetworkId>,
 ) {
     if networks
         .get(id)
@@ -441,6 +453,6 @@ fn set_host(
         && let Some(network) = networks.get_mut(id).map(Arc::make_mut)
     {
         set(&mut network.hosts, node_id, hosts.then_some(()));
-        dirty.extend(network.is_encrypted.then(|| id.to_string()));
+        dirty.extend(network.is_encrypted.then(|| id.clone()));
     }
 }

@@ -43,7 +43,7 @@ fn hostname(state: &ClusterState, task: &Task) -> Option<String> {
         task_id: &task.id,
         task_name: &name,
         task_slot: match task.slot {
-            0 => task.node_id.clone(),
+            0 => task.node_id.to_string(),
             slot => slot.to_string(),
         },
     };

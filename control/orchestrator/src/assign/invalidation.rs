@@ -4,22 +4,24 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_model::{NetworkId, NodeId, ServiceId, TaskId};
+
 use crate::state::*;
 
 /// The ids of the objects whose assignments must be rebuilt.
 #[derive(Default)]
 pub struct StaleSet<'a> {
     pub swarm: bool,
-    pub peers: BTreeSet<&'a String>,
-    pub networks: BTreeSet<&'a String>,
-    pub services: BTreeSet<&'a String>,
-    pub tasks: BTreeSet<&'a String>,
+    pub peers: BTreeSet<&'a NodeId>,
+    pub networks: BTreeSet<&'a NetworkId>,
+    pub services: BTreeSet<&'a ServiceId>,
+    pub tasks: BTreeSet<&'a TaskId>,
     pub attachments: BTreeSet<&'a String>,
     /// The nodes whose tasks use a network, a secret or a config that has changed.
-    pub hosts: BTreeSet<&'a String>,
+    pub hosts: BTreeSet<&'a NodeId>,
 }
 
-fn changed<'a, T>(old: &'a Records<T>, new: &'a Records<T>) -> BTreeSet<&'a String> {
+fn changed<'a, T, K: Ord>(old: &'a Records<T, K>, new: &'a Records<T, K>) -> BTreeSet<&'a K> {
     old.changes_to(new).map(|(id, ..)| id).collect()
 }
 
@@ -59,14 +61,15 @@ impl<'a> StaleSet<'a> {
         let payloads = changed(&old.secrets, &new.secrets)
             .into_iter()
             .chain(changed(&old.configs, &new.configs));
-        let spec = |state: &'a ClusterState, id: &str| state.services.get(id).map(|service| &service.spec);
+        let spec =
+            |state: &'a ClusterState, id: &ServiceId| state.services.get(id).map(|service| &service.spec);
         let respecified = stale.services.iter().filter(|id| spec(old, id) != spec(new, id));
-        let keys = stale.peers.iter().map(|id| (By::Node, *id));
+        let keys = stale.peers.iter().map(|id| (By::Node, id.as_str()));
         let keys = keys
-            .chain(stale.networks.iter().map(|id| (By::Network, *id)))
-            .chain(respecified.map(|id| (By::Service, *id)))
-            .chain(payloads.map(|id| (By::Payload, id)))
-            .chain(moves.map(|volume_move| (By::Node, &volume_move.from)));
+            .chain(stale.networks.iter().map(|id| (By::Network, id.as_str())))
+            .chain(respecified.map(|id| (By::Service, id.as_str())))
+            .chain(payloads.map(|id| (By::Payload, id.as_str())))
+            .chain(moves.map(|volume_move| (By::Node, volume_move.from.as_str())));
         for (by, id) in keys {
             // The assignment of an ended task depends only on the task and on its node.
             let tasks = new

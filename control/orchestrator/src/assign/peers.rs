@@ -27,14 +27,14 @@ impl Peer {
 /// All peers, keyed by node id. Cloning takes constant time.
 #[derive(Clone, Default)]
 pub struct Peers {
-    records: Records<Peer>,
+    records: Records<Peer, NodeId>,
     /// The sum of the peers' hashes. It does not depend on the order of the changes.
     sum: u128,
 }
 
 impl Peers {
     /// Stores or removes a peer. Returns whether anything has changed.
-    pub(super) fn set(&mut self, id: &str, peer: Option<Peer>) -> bool {
+    pub(super) fn set(&mut self, id: &NodeId, peer: Option<Peer>) -> bool {
         let old = self.records.get(id).map(Arc::as_ref);
         if old == peer.as_ref() {
             return false;
@@ -42,7 +42,7 @@ impl Peers {
         let [before, after] = [old, peer.as_ref()].map(|peer| peer.map_or(0, Peer::hash));
         self.sum = self.sum.wrapping_sub(before).wrapping_add(after);
         match peer {
-            Some(peer) => self.records.insert(id.to_string(), Arc::new(peer)),
+            Some(peer) => self.records.insert(id.clone(), Arc::new(peer)),
             None => self.records.remove(id),
         };
         true
@@ -56,9 +56,9 @@ impl Peers {
 }
 
 impl Deref for Peers {
-    type Target = Records<Peer>;
+    type Target = Records<Peer, NodeId>;
 
-    fn deref(&self) -> &Records<Peer> {
+    fn deref(&self) -> &Records<Peer, NodeId> {
         &self.records
     }
 }

@@ -12,20 +12,20 @@ use crate::state::Records;
 /// The assignments of one network, for the nodes that host it.
 #[derive(Clone, Default)]
 pub(super) struct NetworkAssignments {
-    pub id: String,
+    pub id: NetworkId,
     pub is_encrypted: bool,
     pub network: EncodedAssignment,
     /// The assignments of the services on the network, by service id.
-    pub services: Records<EncodedAssignment>,
+    pub services: Records<EncodedAssignment, ServiceId>,
     /// The assignments of the network's endpoints, by the id of their task or attachment.
     pub endpoints: Records<EncodedAssignment>,
     /// The ids of the nodes that host the network.
-    pub hosts: Records<()>,
+    pub hosts: Records<(), NodeId>,
 }
 
 impl NetworkAssignments {
     /// The nodes that need each other's WireGuard keys for this network.
-    fn encryption_peers(&self) -> Option<&Records<()>> {
+    fn encryption_peers(&self) -> Option<&Records<(), NodeId>> {
         self.is_encrypted.then_some(&self.hosts)
     }
 }
@@ -33,8 +33,8 @@ impl NetworkAssignments {
 /// The assignments that only one node receives.
 #[derive(Clone, Default)]
 pub(super) struct NodeAssignments {
-    pub tasks: Records<EncodedAssignment>,
-    pub ended: Records<EncodedAssignment>,
+    pub tasks: Records<EncodedAssignment, TaskId>,
+    pub ended: Records<EncodedAssignment, TaskId>,
     /// The secrets, configs and attachments that the node needs. See [`super::dependencies`].
     pub dependencies: Arc<Assignments>,
 }
@@ -46,7 +46,7 @@ pub struct View {
     pub(super) revision: u64,
     pub(super) swarm: Option<SwarmAssignment>,
     pub(super) peers: Peers,
-    pub(super) published: Records<EncodedAssignment>,
+    pub(super) published: Records<EncodedAssignment, ServiceId>,
     pub(super) deny_list: Records<EncodedAssignment>,
     /// The assignments of the node's networks, ordered by network id.
     pub(super) networks: Vec<Arc<NetworkAssignments>>,
@@ -124,7 +124,7 @@ impl View {
 
     /// Returns a function that picks which form of a peer assignment this view's node receives: with or
     /// without WireGuard keys.
-    fn peer_selector<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedAssignment {
+    fn peer_selector<'a>(&'a self) -> impl Fn(&NodeId, &'a Peer) -> &'a EncodedAssignment {
         let partners: Vec<_> = self
             .networks
             .iter()
@@ -140,10 +140,10 @@ impl View {
     }
 }
 
-fn add_encoded(
+fn add_encoded<K: Ord>(
     changes: &mut EncodedChanges,
-    old: &Records<EncodedAssignment>,
-    new: &Records<EncodedAssignment>,
+    old: &Records<EncodedAssignment, K>,
+    new: &Records<EncodedAssignment, K>,
 ) {
     for (_, old, new) in old.changes_to(new) {
         changes.add(old.map(Arc::as_ref), new.map(Arc::as_ref));

@@ -37,10 +37,10 @@ pub(super) fn hostname_of(spec: &ServiceSpec) -> Option<&String> {
 pub struct HostIndex<'a> {
     state: &'a ClusterState,
     /// The ids of the networks that the gateway has joined or will join for a route.
-    joined: BTreeSet<&'a str>,
+    joined: BTreeSet<&'a NetworkId>,
     /// Maps a lower-case name, and then a network id, to the services and containers with that name. Built
     /// when first needed.
-    names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
+    names: OnceCell<BTreeMap<String, BTreeMap<&'a NetworkId, ByStack<'a>>>>,
     /// All services, keyed by their lower-case name. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
 }
@@ -61,7 +61,7 @@ struct NameOwner<'a> {
 type NameSplit<'n> = (&'n str, Option<&'n str>);
 
 impl<'a> HostIndex<'a> {
-    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> HostIndex<'a> {
+    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a NetworkId>) -> HostIndex<'a> {
         HostIndex {
             state,
             joined,
@@ -74,8 +74,8 @@ impl<'a> HostIndex<'a> {
     pub fn resolve_for_service(&self, service: &'a Service) -> BTreeMap<String, HostResolution> {
         let spec = &service.spec;
         let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
-            let networks = networks_of(spec).iter().map(|network| network.target.as_str());
-            let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
+            let networks = networks_of(spec).iter().map(|network| &network.target);
+            let (networks, stack): (Vec<&NetworkId>, _) = (networks.collect(), stack_of(spec));
             let host = self
                 .find(&name, networks.clone(), Some(stack))
                 .or_else(|| self.find_bound(&name, &networks, service))
@@ -108,7 +108,12 @@ impl<'a> HostIndex<'a> {
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
     /// - The labelled service is in a stack, but the found service is not. The name could then mean a future
     ///   service of that stack.
-    fn find_by_full_name(&self, name: &str, source_networks: &[&str], stack: &str) -> Option<HostResolution> {
+    fn find_by_full_name(
+        &self,
+        name: &str,
+        source_networks: &[&NetworkId],
+        stack: &str,
+    ) -> Option<HostResolution> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
             services
@@ -119,17 +124,15 @@ impl<'a> HostIndex<'a> {
             let service = services.get(bare)?;
             let allows_any_network =
                 network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
-            let target_networks = networks_of(&service.spec)
-                .iter()
-                .map(|network| network.target.as_str());
+            let target_networks = networks_of(&service.spec).iter().map(|network| &network.target);
             let usable = target_networks.filter(|id| {
                 !self.state.is_node_local(id)
                     && self.network_has_name(id, network)
                     && (allows_any_network || source_networks.contains(id))
             });
             Some(HostResolution {
-                network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
-                ids: vec![service.id.clone()],
+                network_id: usable.min_by_key(|id| !self.joined.contains(id))?.clone(),
+                ids: vec![service.id.to_string()],
                 display_names: service.spec.name.clone(),
                 error: String::new(),
             })
@@ -138,14 +141,19 @@ impl<'a> HostIndex<'a> {
 
     /// Resolves a name that was not found on the networks of `service`, and that is bound to its stack
     /// (`name_bindings.rs`). Returns `None` if the name is not bound.
-    fn find_bound(&self, name: &str, source_networks: &[&str], service: &Service) -> Option<HostResolution> {
+    fn find_bound(
+        &self,
+        name: &str,
+        source_networks: &[&NetworkId],
+        service: &Service,
+    ) -> Option<HostResolution> {
         let mut bound = service.bound_names.iter();
         bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
         let stack = stack_of(&service.spec);
         let is_in_stack = |id: &String| {
             self.state
                 .services
-                .get(id)
+                .get(id.as_str())
                 .is_some_and(|found| stack_of(&found.spec) == stack)
         };
         let found = self
@@ -157,19 +165,24 @@ impl<'a> HostIndex<'a> {
     }
 
     /// Looks up a name as an alias in any stack. Names with a dot never match.
-    fn find_by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostResolution> {
+    fn find_by_alias(&self, name: &str, networks: Vec<&'a NetworkId>) -> Option<HostResolution> {
         let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
         is_short.then(|| self.find(name, networks, None))?
     }
 
     /// Looks up a name on these networks. Searches only `stack`, or all stacks if `stack` is `None`.
-    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostResolution> {
+    fn find(
+        &self,
+        name: &str,
+        mut networks: Vec<&'a NetworkId>,
+        stack: Option<&str>,
+    ) -> Option<HostResolution> {
         // Prefer networks that the gateway has already joined, so that it does not join others needlessly.
         networks.sort_by_key(|id| !self.joined.contains(id));
         let groups = name_splits(name).into_iter().find_map(|(bare, network)| {
             let by_network = self.names().get(bare)?;
             let matching = networks.iter().filter(|id| self.network_has_name(id, network));
-            let mut groups: Vec<(&str, &Vec<NameOwner<'_>>)> = Vec::new();
+            let mut groups: Vec<(&NetworkId, &Vec<NameOwner<'_>>)> = Vec::new();
             for (id, stacks) in matching.filter_map(|id| Some((*id, by_network.get(id)?))) {
                 match stack {
                     Some(stack) => groups.extend(stacks.get(stack).map(|owners| (id, owners))),
@@ -191,7 +204,7 @@ impl<'a> HostIndex<'a> {
         Some(
             match groups.iter().find(|(_, owners)| owners.len() >= all.len()) {
                 Some((network_id, owners)) => HostResolution {
-                    network_id: network_id.to_string(),
+                    network_id: (*network_id).clone(),
                     ids: owners.iter().map(|owner| owner.id.to_string()).collect(),
                     display_names: all.join(", "),
                     error: String::new(),
@@ -225,21 +238,21 @@ impl<'a> HostIndex<'a> {
         })
     }
 
-    fn network_has_name(&self, network_id: &str, name: Option<&str>) -> bool {
+    fn network_has_name(&self, network_id: &NetworkId, name: Option<&str>) -> bool {
         name.is_none_or(|name| {
             let network = self.state.networks.get(network_id);
             network.is_some_and(|network| network.spec.name.eq_ignore_ascii_case(name))
         })
     }
 
-    fn names(&self) -> &BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+    fn names(&self) -> &BTreeMap<String, BTreeMap<&'a NetworkId, ByStack<'a>>> {
         self.names.get_or_init(|| all_names(self.state))
     }
 }
 
-fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
-    let mut all: BTreeMap<String, BTreeMap<&str, ByStack<'_>>> = BTreeMap::new();
-    let mut add = |name: &str, network_id: &'a str, stack: &'a str, owner: NameOwner<'a>| {
+fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a NetworkId, ByStack<'a>>> {
+    let mut all: BTreeMap<String, BTreeMap<&NetworkId, ByStack<'_>>> = BTreeMap::new();
+    let mut add = |name: &str, network_id: &'a NetworkId, stack: &'a str, owner: NameOwner<'a>| {
         if state.is_node_local(network_id) {
             return;
         }

@@ -17,7 +17,7 @@ pub fn is_on_host(state: &ClusterState, spec: &ServiceSpec) -> bool {
         .any(|attachment| is_host(state, &attachment.target))
 }
 
-fn is_host(state: &ClusterState, network_id: &str) -> bool {
+fn is_host(state: &ClusterState, network_id: &NetworkId) -> bool {
     let network = state.networks.get(network_id);
     predefined_name(network_id) == Some(HOST_NETWORK)
         || network.is_some_and(|network| network.spec.driver == HOST_NETWORK)

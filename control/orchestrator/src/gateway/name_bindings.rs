@@ -20,11 +20,11 @@ use crate::state::{By, ClusterState, networks_of};
 const MAX_HOST_NAME_LEN: usize = 254;
 
 /// Updates the bindings after the service `id` was created or got a new spec.
-pub fn update(state: &mut ClusterState, id: &str) {
+pub fn update(state: &mut ClusterState, id: &ServiceId) {
     let Some(changed) = state.services.get(id) else {
         return;
     };
-    let mut affected = BTreeSet::from([id.to_string()]);
+    let mut affected = BTreeSet::from([id.clone()]);
     if is_gateway(&changed.spec) {
         // The gateway's settings decide which definitions take effect, so all services are affected.
         affected.extend(state.services.keys().cloned());

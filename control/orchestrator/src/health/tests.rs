@@ -19,7 +19,7 @@ fn issue_texts(state: &ClusterState) -> Vec<String> {
 
 fn service(replicas: u64, update: Option<&str>) -> Service {
     let mut service = Service {
-        id: "s".to_string(),
+        id: "s".into(),
         update_status: update.map(|state| UpdateStatus {
             state: state.to_string(),
             ..UpdateStatus::default()
@@ -35,8 +35,8 @@ fn service(replicas: u64, update: Option<&str>) -> Service {
 
 fn task(id: &str, state: TaskState, error: &str) -> Task {
     Task {
-        id: id.to_string(),
-        service_id: "s".to_string(),
+        id: id.into(),
+        service_id: "s".into(),
         desired_state: TaskState::Running as i32,
         status: TaskStatus {
             state: state as i32,
@@ -49,7 +49,7 @@ fn task(id: &str, state: TaskState, error: &str) -> Task {
 
 fn with(service: Service, tasks: impl IntoIterator<Item = Task>) -> ClusterState {
     let mut state = ClusterState::default();
-    state.services.insert("s".to_string(), Arc::new(service));
+    state.services.insert("s".into(), Arc::new(service));
     let tasks = tasks.into_iter().map(|task| (task.id.clone(), Arc::new(task)));
     state.tasks.extend(tasks);
     state
@@ -71,7 +71,7 @@ fn reports_failed_last_run() {
             runs: states.iter().map(|state| run(*state)).collect(),
         });
         let mut state = ClusterState::default();
-        state.services.insert("s".to_string(), Arc::new(service));
+        state.services.insert("s".into(), Arc::new(service));
         issue_texts(&state).concat()
     };
     let failed = [
@@ -177,7 +177,7 @@ fn progress_changes_while_update_runs() {
 
 fn node(number: u64, state: NodeState) -> Node {
     Node {
-        id: format!("id{number}"),
+        id: format!("id{number}").into(),
         raft_id: number,
         manager_address: format!("192.0.2.{number}:2377"),
         state: state as i32,
@@ -267,7 +267,7 @@ fn reports_nearly_full_disk() {
         let own = [("/var/lib/skep", disk(4, 2)), ("/var/lib/docker", docker)];
         let own = own.map(|(dir, disk)| (dir.to_string(), disk));
         let observations = Observations {
-            disks: BTreeMap::from([("id1".to_string(), own.into())]),
+            disks: BTreeMap::from([("id1".into(), own.into())]),
             ..with_reachable(1)
         };
         texts(&managed(1, 1), &observations).concat()
@@ -294,7 +294,7 @@ fn automatic_level_raise_is_announced_two_days_ahead() {
     };
     let state = ClusterState {
         cluster: Some(Arc::new(cluster)),
-        nodes: [("n1".to_string(), Arc::new(node))].into_iter().collect(),
+        nodes: [("n1".into(), Arc::new(node))].into_iter().collect(),
         ..ClusterState::default()
     };
     let at = |state: &ClusterState, now| {

@@ -44,7 +44,7 @@ struct NetworkAddresses {
 }
 
 impl NetworkAddresses {
-    fn read(state: &ClusterState, now: Timestamp, network_id: &str) -> NetworkAddresses {
+    fn read(state: &ClusterState, now: Timestamp, network_id: &NetworkId) -> NetworkAddresses {
         let configs = state
             .networks
             .get(network_id)
@@ -126,10 +126,10 @@ pub struct AddressAllocator {
     /// The state when the allocator was created.
     state: ClusterState,
     now: Timestamp,
-    networks: BTreeMap<String, NetworkAddresses>,
+    networks: BTreeMap<NetworkId, NetworkAddresses>,
     /// For each subnet, the address at which the next search begins. All addresses below it are in use or
     /// quarantined. That stays true, because nothing is freed while the allocator exists.
-    cursor: BTreeMap<(String, IpNet), u128>,
+    cursor: BTreeMap<(NetworkId, IpNet), u128>,
 }
 
 impl AddressAllocator {
@@ -142,8 +142,8 @@ impl AddressAllocator {
         }
     }
 
-    fn addresses_mut(&mut self, network_id: &str) -> &mut NetworkAddresses {
-        let entry = self.networks.entry(network_id.to_string());
+    fn addresses_mut(&mut self, network_id: &NetworkId) -> &mut NetworkAddresses {
+        let entry = self.networks.entry(network_id.clone());
         entry.or_insert_with(|| NetworkAddresses::read(&self.state, self.now, network_id))
     }
 

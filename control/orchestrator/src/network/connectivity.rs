@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::Task;
+use skep_model::{NodeId, Task};
 
 use crate::state::ClusterState;
 
@@ -53,8 +53,8 @@ pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
 /// test results are known for at least half of its [`test_peers`].
 pub fn cut_off_changes(
     state: &ClusterState,
-    reports: &BTreeMap<String, BTreeSet<u32>>,
-) -> Vec<(String, bool)> {
+    reports: &BTreeMap<NodeId, BTreeSet<u32>>,
+) -> Vec<(NodeId, bool)> {
     // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large
     // swarm.
     if reports.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_isolated) {

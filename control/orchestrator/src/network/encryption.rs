@@ -54,37 +54,37 @@ pub fn is_mesh_encrypted(state: &ClusterState) -> bool {
 pub enum EncryptionPeers<'a> {
     /// The routing mesh is encrypted, and every node takes part in the mesh.
     All,
-    Nodes(BTreeSet<&'a str>),
+    Nodes(BTreeSet<&'a NodeId>),
 }
 
 impl<'a> EncryptionPeers<'a> {
     /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that
     /// node.
-    pub fn new(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
+    pub fn new(state: &'a ClusterState, hosted: &BTreeMap<&NetworkId, &Network>) -> Self {
         if is_mesh_encrypted(state) {
             return Self::All;
         }
-        let encrypted: BTreeSet<&str> = hosted
+        let encrypted: BTreeSet<&NetworkId> = hosted
             .values()
             .filter(|network| is_encrypted(state, network))
-            .map(|network| network.id.as_str())
+            .map(|network| &network.id)
             .collect();
         let mut nodes = BTreeSet::new();
         if encrypted.is_empty() {
             return Self::Nodes(nodes);
         }
-        let is_shared = |network: &NetworkAttachment| encrypted.contains(network.network_id.as_str());
+        let is_shared = |network: &NetworkAttachment| encrypted.contains(&network.network_id);
         for task in state.tasks.values() {
             if is_assigned(task) && !has_ended(task) && task.networks.iter().any(is_shared) {
-                nodes.insert(task.node_id.as_str());
+                nodes.insert(&task.node_id);
             }
         }
         let attachments = state.attachments.values().filter(|a| is_shared(&a.network));
-        nodes.extend(attachments.map(|a| a.node_id.as_str()));
+        nodes.extend(attachments.map(|a| &a.node_id));
         Self::Nodes(nodes)
     }
 
-    pub fn contains(&self, node_id: &str) -> bool {
+    pub fn contains(&self, node_id: &NodeId) -> bool {
         match self {
             Self::All => true,
             Self::Nodes(nodes) => nodes.contains(node_id),

@@ -19,7 +19,7 @@ fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
 
 /// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which
 /// need not exist yet.
-pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Rejection> {
+pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &ServiceId) -> Result<(), Rejection> {
     let Some(endpoint) = &spec.endpoint else {
         return Ok(());
     };

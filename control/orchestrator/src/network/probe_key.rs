@@ -18,7 +18,7 @@ use crate::state::ClusterState;
 /// Returns the [`RotateProbeKey::finished_step`] value for the next step of the key rotation. Returns `None`
 /// if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the
 /// Raft index that the node has applied.
-pub fn next_step(state: &ClusterState, applied: &BTreeMap<String, u64>) -> Option<u64> {
+pub fn next_step(state: &ClusterState, applied: &BTreeMap<NodeId, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
     match &cluster.probe_key_rotation {
         None => cluster.is_probe_key_exposed.then_some(0),
@@ -35,9 +35,9 @@ pub fn next_step(state: &ClusterState, applied: &BTreeMap<String, u64>) -> Optio
 /// The nodes that have not yet applied the step at Raft index `since`.
 pub fn lagging_nodes<'a>(
     state: &'a ClusterState,
-    applied: &'a BTreeMap<String, u64>,
+    applied: &'a BTreeMap<NodeId, u64>,
     since: u64,
-) -> impl Iterator<Item = &'a str> {
+) -> impl Iterator<Item = &'a NodeId> {
     let nodes = state
         .nodes
         .values()
@@ -46,5 +46,5 @@ pub fn lagging_nodes<'a>(
             // A node that has never connected to a manager has no key, so the rotation does not wait for it.
             None => node.had_session && node.state() != NodeState::Down,
         });
-    nodes.map(|node| node.id.as_str())
+    nodes.map(|node| &node.id)
 }

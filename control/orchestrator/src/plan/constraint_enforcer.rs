@@ -28,7 +28,7 @@ struct FreeResources {
 /// anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a
 /// node can become overbooked only when the node itself changes.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_resources: bool) {
-    let mut free: BTreeMap<&str, FreeResources> = BTreeMap::new();
+    let mut free: BTreeMap<&NodeId, FreeResources> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
     for task in oldest_first(round, services) {
         let is_active = |node: &&Node| node.spec.availability() == Availability::Active;
@@ -80,7 +80,7 @@ fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a T
             && task.status.state >= TaskState::Assigned as i32
             && !has_ended(task)
             && !is_evicted(task)
-            && !round.touched.contains(task.id.as_str())
+            && !round.touched.contains(&task.id)
             && (reserved(&task.spec) != (0, 0)
                 || !task.generic.is_empty()
                 || !constraints_of(&task.spec).is_empty()

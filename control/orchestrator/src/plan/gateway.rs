@@ -21,14 +21,14 @@ pub fn connect(round: &mut Round<'_, '_>) {
         .filter(|task| should_run(task) && holds_addresses(task))
         .collect();
     let routed = required_networks(state);
-    let is_needed = |id: &str| {
+    let is_needed = |id: &NetworkId| {
         state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_network_in_use(state, id)
     };
     let mut needed_cache = BTreeMap::new();
     let mut allocator = None;
     for task in tasks {
-        let attached = task.networks.iter().map(|network| network.network_id.as_str());
-        let present: BTreeSet<&str> = attached.clone().collect();
+        let attached = task.networks.iter().map(|network| &network.network_id);
+        let present: BTreeSet<&NetworkId> = attached.clone().collect();
         let missing = routed.difference(&present);
         // Skip a network that has no free address. Otherwise every round would plan the same step.
         let joined = missing.filter(|id| {
@@ -36,9 +36,9 @@ pub fn connect(round: &mut Round<'_, '_>) {
             let network = state.networks.get(**id);
             network.is_some_and(|network| allocator.allocate(network).is_some())
         });
-        let joined: Vec<String> = joined.map(ToString::to_string).collect();
+        let joined: Vec<NetworkId> = joined.copied().cloned().collect();
         let left = attached.filter(|id| !*needed_cache.entry(*id).or_insert_with(|| is_needed(id)));
-        let left: Vec<String> = left.map(str::to_string).collect();
+        let left: Vec<NetworkId> = left.cloned().collect();
         if !joined.is_empty() || !left.is_empty() {
             let id = task.id.clone();
             round.add_step(TaskAction::Connect(ConnectTask { id, joined, left }));

@@ -72,7 +72,7 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
     let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_settled = |task: &Task| {
         task.status.state == TaskState::Running as i32
-            && !round.touched.contains(task.id.as_str())
+            && !round.touched.contains(&task.id)
             && is_up_to_date(service, task, round.node(task))
     };
     let desired = slots.values().flatten().filter(|t| should_run(t));

@@ -107,7 +107,7 @@ pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     for (service_id, slot) in services.slots() {
         round.service_id = service_id;
         for task in slot.iter().filter(|t| t.desired_state == TaskState::Ready as i32) {
-            if round.touched.contains(task.id.as_str()) {
+            if round.touched.contains(&task.id) {
                 continue;
             }
             if let Some(at) = task.start_not_before.filter(|at| *at > round.now) {

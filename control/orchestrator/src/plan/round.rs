@@ -21,7 +21,7 @@ pub struct Plan {
     /// when a restart delay ends, or when the address of a lost task becomes free.
     pub wake_at: Option<Timestamp>,
     /// The time at which each service must be planned again. Services that need no wake-up are absent.
-    pub(super) wakeups: BTreeMap<String, Timestamp>,
+    pub(super) wakeups: BTreeMap<ServiceId, Timestamp>,
 }
 
 impl Plan {
@@ -50,10 +50,10 @@ pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, key: SlotKey<'a>) -> &'s [&'a Task
 }
 
 /// All tasks, grouped by service id and then by slot or node.
-pub struct Services<'a>(pub BTreeMap<&'a str, Slots<'a>>);
+pub struct Services<'a>(pub BTreeMap<&'a ServiceId, Slots<'a>>);
 
 impl<'a> Services<'a> {
-    pub fn slots(&self) -> impl Iterator<Item = (&'a str, &Vec<&'a Task>)> {
+    pub fn slots(&self) -> impl Iterator<Item = (&'a ServiceId, &Vec<&'a Task>)> {
         self.0
             .iter()
             .flat_map(|(id, slots)| slots.values().map(|slot| (*id, slot)))
@@ -66,10 +66,10 @@ pub struct Round<'a, 'n> {
     pub new_id: &'n mut dyn FnMut() -> String,
     pub plan: Plan,
     /// The ids of tasks that this round's plan already changes. Their records in `state` are out of date.
-    pub touched: BTreeSet<&'a str>,
+    pub touched: BTreeSet<&'a TaskId>,
     /// The id of the service that is being planned. It is empty while a planner works on all services at
     /// once.
-    pub service_id: &'a str,
+    pub service_id: &'a ServiceId,
     /// The iteration number of the run that is being planned. It is set only if the service has several runs
     /// at a time.
     pub job_iteration: Option<u64>,
@@ -95,7 +95,7 @@ impl<'a> Round<'a, '_> {
         let id = (self.new_id)();
         let job_iteration = self.job_iteration;
         self.add_step(TaskAction::Create(CreateTask {
-            id,
+            id: id.into(),
             job_iteration,
             ..task
         }));
@@ -105,7 +105,7 @@ impl<'a> Round<'a, '_> {
         let soonest = self.plan.wake_at.map_or(when, |existing| existing.min(when));
         self.plan.wake_at = Some(soonest);
         if !self.service_id.is_empty() {
-            let existing = self.plan.wakeups.entry(self.service_id.to_string());
+            let existing = self.plan.wakeups.entry(self.service_id.clone());
             existing.and_modify(|at| *at = when.min(*at)).or_insert(when);
         }
     }

@@ -28,9 +28,7 @@ pub(super) fn schedule<'a>(
 ) {
     let is_pending = |task: &&Task| task.status.state == TaskState::Pending as i32;
     let pending = waiting.iter().copied().filter(is_pending);
-    let mut pending: Vec<&'a Task> = pending
-        .filter(|t| !round.touched.contains(t.id.as_str()))
-        .collect();
+    let mut pending: Vec<&'a Task> = pending.filter(|t| !round.touched.contains(&t.id)).collect();
     if pending.is_empty() {
         return;
     }
@@ -167,7 +165,7 @@ fn schedule_unpinned<'a>(
 
 /// Schedules a task that can run on only one node.
 fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: &mut Loads, task: &'a Task) {
-    let pin = filters.pinned_node(task).unwrap_or("");
+    let pin = filters.pinned_node(task).unwrap_or(NodeId::NONE);
     let Some(mut info) = loads.node_info(round.state, pin) else {
         return;
     };
@@ -201,7 +199,7 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
 /// Whether the task would share its data with a predecessor that is still running on the node. This happens
 /// when a node returns with the old task still running, or when a stack is redeployed right after its
 /// removal. False for a READY task, which waits for its predecessor anyway (`restart.rs`).
-fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
+fn would_share_data(state: &ClusterState, task: &Task, node_id: &NodeId) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;
         is_same_slot && !should_run(old)

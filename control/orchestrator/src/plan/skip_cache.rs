@@ -15,9 +15,9 @@ use crate::state::{By, ClusterState};
 #[derive(Clone, Debug, Default)]
 pub struct SkipCache {
     state: Option<Arc<ClusterState>>,
-    busy: BTreeSet<String>,
+    busy: BTreeSet<ServiceId>,
     /// The time at which each service must be planned again, even if the state does not change.
-    wakeups: BTreeMap<String, Timestamp>,
+    wakeups: BTreeMap<ServiceId, Timestamp>,
     pub(super) loads: Loads,
 }
 
@@ -25,7 +25,7 @@ pub struct SkipCache {
 pub enum DirtyServices<'a> {
     /// The change affects all services.
     All,
-    Only(BTreeSet<&'a str>),
+    Only(BTreeSet<&'a ServiceId>),
 }
 
 impl SkipCache {
@@ -77,8 +77,8 @@ impl SkipCache {
     pub(super) fn pending_wakeups<'a>(
         &'a self,
         dirty: &DirtyServices<'a>,
-    ) -> impl Iterator<Item = (&'a str, Timestamp)> {
-        let all = self.wakeups.iter().map(|(id, at)| (id.as_str(), *at));
+    ) -> impl Iterator<Item = (&'a ServiceId, Timestamp)> {
+        let all = self.wakeups.iter().map(|(id, at)| (id, *at));
         all.filter(|(id, _)| !dirty.contains(id))
     }
 
@@ -96,45 +96,30 @@ impl SkipCache {
             return DirtyServices::All;
         }
         let due = self.wakeups.iter().filter(|(_, at)| **at <= now);
-        let mut services: BTreeSet<&str> = due.map(|(id, _)| id.as_str()).collect();
-        services.extend(self.busy.iter().map(String::as_str));
+        let mut services: BTreeSet<&ServiceId> = due.map(|(id, _)| id).collect();
+        services.extend(&self.busy);
         services.extend(
             before
                 .services
                 .changed(&state.services)
-                .map(|service| service.id.as_str()),
+                .map(|service| &service.id),
         );
-        services.extend(
-            before
-                .tasks
-                .changed(&state.tasks)
-                .map(|task| task.service_id.as_str()),
-        );
+        services.extend(before.tasks.changed(&state.tasks).map(|task| &task.service_id));
         for (id, ..) in before.nodes.changes_to(&state.nodes) {
-            services.extend(state.tasks.by(By::Node, id).map(|task| task.service_id.as_str()));
+            services.extend(state.tasks.by(By::Node, id).map(|task| &task.service_id));
         }
         if self.have_nodes_changed(state) {
-            services.extend(
-                state
-                    .services
-                    .marked(By::Global)
-                    .map(|service| service.id.as_str()),
-            );
+            services.extend(state.services.marked(By::Global).map(|service| &service.id));
         }
         // Services with `skep.rebalance` are never skipped, because they depend on the resources that other
         // services leave free.
-        services.extend(
-            state
-                .services
-                .marked(By::Rebalanced)
-                .map(|service| service.id.as_str()),
-        );
+        services.extend(state.services.marked(By::Rebalanced).map(|service| &service.id));
         DirtyServices::Only(services)
     }
 }
 
 impl DirtyServices<'_> {
-    pub fn contains(&self, service_id: &str) -> bool {
+    pub fn contains(&self, service_id: &ServiceId) -> bool {
         match self {
             DirtyServices::All => true,
             DirtyServices::Only(services) => services.contains(service_id),
@@ -178,7 +163,7 @@ fn has_same_settings(before: &ClusterState, after: &ClusterState) -> bool {
 
 /// The service whose planning produced this step. `None` if the step comes from a planner that never skips
 /// services.
-fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a String> {
+fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a ServiceId> {
     match action {
         TaskAction::Create(step) => Some(&step.service_id),
         TaskAction::UpdateStatus(step) => Some(&step.service_id),

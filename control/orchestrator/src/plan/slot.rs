@@ -161,8 +161,8 @@ pub fn new_task(service: &Service, key: SlotKey, waits: bool) -> CreateTask {
         TaskState::Running
     };
     let (slot, node_id) = match key {
-        SlotKey::Slot(slot) => (slot, String::new()),
-        SlotKey::Node(id) => (0, id.to_string()),
+        SlotKey::Slot(slot) => (slot, NodeId::new()),
+        SlotKey::Node(id) => (0, id.clone()),
     };
     CreateTask {
         service_id: service.id.clone(),

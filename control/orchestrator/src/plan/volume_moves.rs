@@ -159,13 +159,13 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
 
 /// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before
 /// the tasks had to stop is allowed to finish.
-fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
+fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a NodeId, names: &'a [String]) {
     let state = round.state;
     for task in local_volumes::live_users(state, node_id, names)
         .filter(|task| should_run(task) && task.job_iteration.is_none())
     {
         let service = state.services.get(&task.service_id);
-        let Some(service) = service.filter(|_| !round.touched.contains(task.id.as_str())) else {
+        let Some(service) = service.filter(|_| !round.touched.contains(&task.id)) else {
             continue;
         };
         let tasks = state.tasks.values().map(|other| &**other);
@@ -175,9 +175,8 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [Strin
         round.set_desired_state(task, TaskState::Shutdown);
         // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one
         // new task.
-        let has_successor = |other: &&Task| {
-            should_run(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
-        };
+        let has_successor =
+            |other: &&Task| should_run(other) && other.id != task.id && !round.touched.contains(&other.id);
         if !slot.iter().any(has_successor) {
             round.create(slot::new_task(service, slot_key_of(task), true));
         }

@@ -62,7 +62,7 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
     explanations
 }
 
-fn data_is_elsewhere(state: &ClusterState, pin: &str) -> Reason {
+fn data_is_elsewhere(state: &ClusterState, pin: &NodeId) -> Reason {
     let name = state.name_of_node(pin);
     let advice = match state.may_run(pin) {
         true => format!("let the task run on {name}, take the data along with 'skep volume move'"),

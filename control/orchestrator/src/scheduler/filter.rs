@@ -99,7 +99,7 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
 }
 
 pub struct TaskFilters<'a> {
-    pub service_id: &'a str,
+    pub service_id: &'a ServiceId,
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
     pub packed: bool,
@@ -116,7 +116,7 @@ pub struct TaskFilters<'a> {
     /// Whether the task must avoid nodes that the overlay network cannot reach. Computed lazily when the
     /// first such node is checked, because the result depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
-    penalties: Option<&'a BTreeMap<&'a str, usize>>,
+    penalties: Option<&'a BTreeMap<&'a NodeId, usize>>,
 }
 
 impl<'a> TaskFilters<'a> {
@@ -142,21 +142,21 @@ impl<'a> TaskFilters<'a> {
             stays_with_data: service.is_some_and(|s| local_volumes::is_tied(state, s, task)),
             state,
             avoids_cut_off: OnceCell::new(),
-            penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
+            penalties: failures.get(&(&task.service_id, task.spec_version)),
         }
     }
 
     /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a
     /// global service is pinned to its node. A task with local data is pinned to the node with that data,
     /// while that node is in the swarm. An imported task may be pinned to its old node.
-    pub fn pinned_node(&self, task: &'a Task) -> Option<&'a str> {
+    pub fn pinned_node(&self, task: &'a Task) -> Option<&'a NodeId> {
         if task.preassigned {
             return Some(&task.node_id);
         }
         let stays = self.stays_with_data && self.state.nodes.contains_key(&task.volume_node);
         let with_data = match self.data.is_recorded {
             true => self.data.node_id,
-            false => stays.then_some(task.volume_node.as_str()),
+            false => stays.then_some(&task.volume_node),
         };
         with_data.or_else(|| imported_services::pinned_node(self.state, task))
     }
@@ -167,7 +167,7 @@ impl<'a> TaskFilters<'a> {
     }
 
     /// The reason why the task's volumes rule out this node, if they do.
-    pub fn exclusion_reason(&self, node_id: &str) -> Option<&str> {
+    pub fn exclusion_reason(&self, node_id: &NodeId) -> Option<&str> {
         let exclusion = self
             .data
             .exclusions
@@ -178,7 +178,7 @@ impl<'a> TaskFilters<'a> {
     }
 
     pub fn penalty(&self, node: &Node) -> usize {
-        let penalty = self.penalties.and_then(|p| p.get(node.id.as_str()));
+        let penalty = self.penalties.and_then(|p| p.get(&node.id));
         penalty.copied().unwrap_or(0)
     }
 

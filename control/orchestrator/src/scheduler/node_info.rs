@@ -28,7 +28,7 @@ pub struct Load {
     pub host_ports: BTreeSet<(i32, u32)>,
     /// The number of tasks on the node, excluding those that were asked to stop.
     pub tasks: usize,
-    by_service: SharedMap<String, usize>,
+    by_service: SharedMap<ServiceId, usize>,
 }
 
 /// Every node with its load, ordered by node id. Reads all live tasks.
@@ -50,7 +50,7 @@ impl Deref for NodeInfo<'_> {
 
 impl<'a> NodeInfo<'a> {
     /// Computes a node's load from its live tasks. Returns `None` if the state has no such node.
-    pub fn new(state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
+    pub fn new(state: &'a ClusterState, node_id: &NodeId) -> Option<NodeInfo<'a>> {
         let node = state.nodes.get(node_id)?;
         let description = node.description.as_ref();
         let load = Arc::new(Load {
@@ -106,7 +106,7 @@ impl<'a> NodeInfo<'a> {
         true
     }
 
-    pub fn service_tasks(&self, service_id: &str) -> usize {
+    pub fn service_tasks(&self, service_id: &ServiceId) -> usize {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 

@@ -14,14 +14,14 @@ use crate::volume_data::local_volumes::is_live;
 /// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
-    nodes: Records<Node>,
-    tasks: Records<Task>,
-    loads: Records<Load>,
+    nodes: Records<Node, NodeId>,
+    tasks: Records<Task, TaskId>,
+    loads: Records<Load, NodeId>,
     /// An index of the nodes, sorted by [`Load::tasks`] and then by node id.
-    order: SharedMap<(usize, String), ()>,
+    order: SharedMap<(usize, NodeId), ()>,
 }
 
-impl Key for (usize, String) {
+impl Key for (usize, NodeId) {
     fn prefix(&self) -> Prefix {
         (self.0 as u64, self.1.prefix().0)
     }
@@ -36,7 +36,7 @@ impl Loads {
             tasks: Records::clone(&state.tasks),
             ..self.clone()
         };
-        let mut to_recount: BTreeSet<&String> =
+        let mut to_recount: BTreeSet<&NodeId> =
             self.nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
         for (_, old, new) in self.tasks.changes_to(&state.tasks) {
             let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
@@ -78,7 +78,7 @@ impl Loads {
     }
 
     /// Returns a node with its load, or `None` if the state has no such node.
-    pub fn node_info<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
+    pub fn node_info<'a>(&self, state: &'a ClusterState, node_id: &NodeId) -> Option<NodeInfo<'a>> {
         Some(NodeInfo {
             load: self.loads.get(node_id)?.clone(),
             node: state.nodes.get(node_id)?,

@@ -16,7 +16,7 @@ fn subnets(state: &ClusterState) -> Vec<Ipv4Net> {
 fn create(world: &mut World, id: String) -> bool {
     let mut spec = NetworkSpec::default();
     spec.name.clone_from(&id);
-    let change = Change::CreateNetwork(CreateNetwork { id, spec });
+    let change = Change::CreateNetwork(CreateNetwork { id: id.into(), spec });
     world.apply(change).rejection.is_none()
 }
 
@@ -43,8 +43,8 @@ proptest! {
             prop_assert!(all[n + 1..].iter().all(|other| !one.contains(other) && !other.contains(one)));
         }
         let id = format!("n{}", removed.index(capacity));
-        let freed = world.state.networks[&id].ipam[0].subnet.clone();
-        let removed = world.apply(Change::RemoveNetwork(RemoveNetwork { id }));
+        let freed = world.state.networks[id.as_str()].ipam[0].subnet.clone();
+        let removed = world.apply(Change::RemoveNetwork(RemoveNetwork { id: id.into() }));
         prop_assert!(removed.rejection.is_none());
         world.now += QUARANTINE_PERIOD;
         prop_assert!(create(&mut world, "again".to_string()));

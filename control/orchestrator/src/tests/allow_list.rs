@@ -23,13 +23,13 @@ pub fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>
 
 pub fn create(spec: ServiceSpec) -> Change {
     let id = spec.name.clone();
-    Change::CreateService(CreateService { id, spec })
+    Change::CreateService(CreateService { id: id.into(), spec })
 }
 
 pub fn update(world: &World, spec: ServiceSpec) -> Change {
     Change::UpdateService(UpdateService {
-        id: spec.name.clone(),
-        version: world.state.services[&spec.name].meta.version,
+        id: spec.name.clone().into(),
+        version: world.state.services[spec.name.as_str()].meta.version,
         spec,
         rollback: false,
     })
@@ -54,7 +54,7 @@ pub fn try_apply(world: &mut World, change: Change) -> Result<(), String> {
 
 /// Returns the client networks that may connect to the service, as node `n1` receives them.
 fn allowed_clients(world: &World, service: &str) -> String {
-    let items = assign(&world.state, "n1", &BTreeSet::new());
+    let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
     items.published[service]
         .allowed
         .iter()
@@ -116,7 +116,7 @@ fn host_ports_use_allow_list_of_their_task() {
     assert_eq!(try_apply(&mut world, create(spec.clone())), Ok(()));
     world.settle();
     let allowed = |world: &World| -> Vec<String> {
-        let items = assign(&world.state, "n1", &BTreeSet::new());
+        let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
         let networks = items.tasks.values().flat_map(|task| &task.allowed);
         networks.map(ToString::to_string).collect()
     };

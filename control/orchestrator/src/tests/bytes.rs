@@ -87,7 +87,10 @@ fn ingress_bytes() {
     }));
     world.plan();
     let node_id = "n1".to_string();
-    world.apply(Change::MoveFloatingIp(MoveFloatingIp { id: id(), node_id }));
+    world.apply(Change::MoveFloatingIp(MoveFloatingIp {
+        id: id(),
+        node_id: node_id.into(),
+    }));
     let description = NodeDescription {
         dsr: Dsr::Dropped as i32,
         dsr_text: "0 of 5".into(),
@@ -222,7 +225,7 @@ fn payload_bytes() {
     }));
     world.settle();
     assert_eq!(world.state.secrets["s1"].spec.labels.len(), 1);
-    let items = assign(&world.state, "n1", &Default::default());
+    let items = assign(&world.state, &"n1".into(), &Default::default());
     let items: Vec<Vec<u8>> = items.payloads.values().map(|i| i.encode_to_vec()).collect();
     assert_eq!(items.len(), 2);
     world.apply(Change::RemovePayload(RemovePayload {
@@ -310,7 +313,7 @@ fn mode_bytes() {
         let mut spec = service_spec(name, 0);
         spec.mode = Some(mode);
         let id = name.to_string();
-        world.apply(Change::CreateService(CreateService { id, spec }));
+        world.apply(Change::CreateService(CreateService { id: id.into(), spec }));
     }
     world.settle();
     world.report("work.0", TaskState::Complete);
@@ -385,7 +388,7 @@ fn item_bytes() {
         description: Some(description),
         ..Default::default()
     }));
-    let items = ["m1", "n1"].map(|node| assign(&world.state, node, &Default::default()));
+    let items = ["m1", "n1"].map(|node| assign(&world.state, &node.into(), &Default::default()));
     assert!(items[0].peers["n1"].tunnel_keys.len() == 1 && items[1].networks["app"].encrypted);
     let lines = items.map(|items| {
         let bytes = items.encode_to_vec();

@@ -34,7 +34,7 @@ impl Followers {
         &mut self,
         state: &ClusterState,
         node_id: &str,
-        released: &BTreeSet<String>,
+        released: &BTreeSet<TaskId>,
     ) -> Assignments {
         self.catalog.sync(state);
         self.catalog.set_released(released);
@@ -42,21 +42,21 @@ impl Followers {
         assert!(self.catalog.withdrawn().keys().eq(withdrawn.map(|task| &task.id)));
         let (view, items) = self.nodes.entry(node_id.to_string()).or_default();
         let mut changes = AssignmentChanges::default();
-        if !self.catalog.is_current(node_id, view) {
-            let next = self.catalog.view(node_id);
+        if !self.catalog.is_current(&node_id.into(), view) {
+            let next = self.catalog.view(&node_id.into());
             changes = received(&view.changes_to(&next));
             if let Some(kept) = self.catalog.cached_peers(&view.peers_digest()) {
                 let mut resumed = items.cached_peers();
                 resumed.apply(&received(&kept.changes_to(&next)));
                 assert_eq!(
                     resumed,
-                    assign(state, node_id, released),
+                    assign(state, &node_id.into(), released),
                     "a new session of {node_id}"
                 );
             }
             *view = next;
         }
-        let expected = assign(state, node_id, released);
+        let expected = assign(state, &node_id.into(), released);
         assert_eq!(changes, items.changes_to(&expected), "the changes for {node_id}");
         items.apply(&changes);
         assert_eq!(*items, expected);

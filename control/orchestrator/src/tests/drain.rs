@@ -16,7 +16,7 @@ fn drained(edit: impl Fn(&mut ServiceSpec)) -> World {
     });
     edit(&mut spec);
     let id = "web".to_string();
-    world.apply(Change::CreateService(CreateService { id, spec }));
+    world.apply(Change::CreateService(CreateService { id: id.into(), spec }));
     world.settle();
     world.now += 3600 * SECOND;
     world.apply(Change::CreateNode(CreateNode { node: node("n2") }));
@@ -27,7 +27,7 @@ fn drained(edit: impl Fn(&mut ServiceSpec)) -> World {
 
 /// The nodes whose tasks get new connections.
 fn serving_nodes(world: &World) -> Vec<&str> {
-    let tasks = serving(&world.state, "web");
+    let tasks = serving(&world.state, &"web".into());
     tasks.map(|task| task.node_id.as_str()).collect()
 }
 
@@ -38,7 +38,7 @@ fn the_old_task_serves_until_its_replacement_runs() {
     let start = world.state.clone();
     world.settle();
     for (_, state) in world.history(&start) {
-        assert_ne!(serving(&state, "web").count(), 0);
+        assert_ne!(serving(&state, &"web".into()).count(), 0);
     }
     assert_eq!(serving_nodes(&world), ["n2"]);
     assert_eq!(world.state.tasks.len(), 2);

@@ -41,7 +41,7 @@ fn make_network(world: &mut World, id: &str, encrypted: bool) {
             .insert(ENCRYPTED_OPTION.to_string(), "false".to_string());
     }
     let id = id.to_string();
-    let applied = world.apply(Change::CreateNetwork(CreateNetwork { id, spec }));
+    let applied = world.apply(Change::CreateNetwork(CreateNetwork { id: id.into(), spec }));
     assert_eq!(applied.rejection, None);
 }
 
@@ -50,13 +50,13 @@ fn serve(world: &mut World, name: &str, network: &str, nodes: &[&str]) {
     for node in nodes {
         let mut spec = service_spec(&format!("{name}-{node}"), 1);
         spec.task.networks.push(NetworkAttachmentConfig {
-            target: network.to_string(),
+            target: network.into(),
             ..Default::default()
         });
         let placement = spec.task.placement.get_or_insert_default();
         placement.constraints = vec![format!("node.hostname=={node}")];
         let id = spec.name.clone();
-        world.apply(Change::CreateService(CreateService { id, spec }));
+        world.apply(Change::CreateService(CreateService { id: id.into(), spec }));
     }
     world.settle();
 }
@@ -75,12 +75,12 @@ fn encrypt(world: &mut World, value: Option<&str>) -> Applied {
 
 /// Returns the peers whose keys `node` receives, and checks those keys.
 fn partners(world: &World, node: &str) -> Vec<String> {
-    let items = assign(&world.state, node, &BTreeSet::new());
+    let items = assign(&world.state, &node.into(), &BTreeSet::new());
     let peers = items.peers.values().filter(|peer| !peer.tunnel_keys.is_empty());
     peers
         .map(|peer| {
             assert_eq!(peer.tunnel_keys, [key(&peer.node_id)]);
-            peer.node_id.clone()
+            peer.node_id.to_string()
         })
         .collect()
 }
@@ -112,7 +112,7 @@ fn encrypt_always_covers_all_networks_while_set() {
     let mut world = swarm();
     serve(&mut world, "open", "plain", &["n1"]);
     let is_encrypted = |world: &World| {
-        let items = assign(&world.state, "n1", &BTreeSet::new());
+        let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
         let mut networks = items.networks.values();
         networks
             .find(|network| network.name == "plain")

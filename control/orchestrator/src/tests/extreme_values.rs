@@ -10,14 +10,14 @@ use crate::{check, explain, update_settings};
 
 fn create(spec: ServiceSpec) -> Change {
     let id = spec.name.clone();
-    Change::CreateService(CreateService { id, spec })
+    Change::CreateService(CreateService { id: id.into(), spec })
 }
 
 fn describe(change: impl FnOnce(&mut NodeDescription)) -> Change {
     let mut description = node("n1").description.unwrap();
     change(&mut description);
     Change::ReportNode(ReportNode {
-        id: "n1".to_string(),
+        id: "n1".into(),
         description: Some(description),
         ..Default::default()
     })
@@ -148,7 +148,7 @@ fn worker_report_size_is_limited() {
     };
     assert!(refusal(&Change::CreateAttachment(attachment)).contains("too large"));
     let reports = ReportTasks {
-        node_id: "a".repeat(MAX_MESSAGE_SIZE - 20),
+        node_id: "a".repeat(MAX_MESSAGE_SIZE - 20).into(),
         reports: Vec::new(),
     };
     assert!(refusal(&Change::ReportTasks(reports)).contains("too large"));

@@ -7,7 +7,7 @@ use crate::feature_level::{AUTO_RAISE_DELAY, auto_raise_at, common_level};
 
 fn report(world: &mut World, id: &str, newest: u32) {
     let applied = world.apply(Change::ReportNode(ReportNode {
-        id: id.to_string(),
+        id: id.into(),
         max_level: Some(newest),
         ..Default::default()
     }));

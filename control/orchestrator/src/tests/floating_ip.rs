@@ -37,7 +37,7 @@ fn add(world: &mut World, n: usize) {
 
 fn set_state(world: &mut World, id: &str, state: NodeState) {
     world.apply(Change::ReportNode(ReportNode {
-        id: id.to_string(),
+        id: id.into(),
         state: Some(state as i32),
         ..Default::default()
     }));
@@ -45,7 +45,9 @@ fn set_state(world: &mut World, id: &str, state: NodeState) {
 
 fn name(world: &World, index: u32) -> String {
     let node = world.state.nodes.values().find(|n| n.index == index);
-    node.map(|n| n.id.clone()).expect("an owner that is no node")
+    node.map(|n| n.id.clone())
+        .expect("an owner that is no node")
+        .into()
 }
 
 fn preferred_nodes(world: &World) -> BTreeMap<String, String> {
@@ -75,7 +77,7 @@ fn live_nodes(world: &World) -> Vec<String> {
         .nodes
         .values()
         .filter(fit)
-        .map(|n| n.id.clone())
+        .map(|n| n.id.to_string())
         .collect()
 }
 

@@ -33,7 +33,7 @@ fn add<'a>(
     name: &str,
     networks: &[&str],
     labels: &[(&str, &str)],
-) -> Edit<'a, Service> {
+) -> Edit<'a, Service, ServiceId> {
     let mut service = Service {
         id: name.into(),
         ..Service::default()
@@ -46,12 +46,12 @@ fn add<'a>(
     spec.labels = labels.map(|(key, value)| (key.into(), value.into())).collect();
     for id in networks {
         spec.task.networks.push(NetworkAttachmentConfig {
-            target: id.to_string(),
+            target: (*id).into(),
             aliases: parts.iter().map(|(_, alias)| alias.to_string()).collect(),
             ..NetworkAttachmentConfig::default()
         });
         let mut network = Network {
-            id: id.to_string(),
+            id: (*id).into(),
             ..Network::default()
         };
         (network.spec.name, network.spec.driver) = (id.to_string(), "overlay".into());
@@ -158,7 +158,7 @@ fn full_service_name_resolves_to_that_service() {
         resolve_auth_host(state, "a_web", "sso_auth"),
         "sso_auth on sso_back"
     );
-    assert!(required_networks(state).contains("sso_back"));
+    assert!(required_networks(state).contains(&NetworkId::from("sso_back")));
     // A service of stack `b` has the alias `sso_auth`, which is also the full name of another service.
     add(state, "b_sso_auth", &["public"], &[]);
     for client in ["a_web", "gate"] {
@@ -187,7 +187,7 @@ fn gateway_labels_resolve_any_service_by_full_name() {
     add(state, "b_auth", &["b_back"], &[]);
     assert_eq!(resolve_auth_host(state, "gate", "auth"), "a_auth on a_back");
     assert_eq!(resolve_auth_host(state, "gate", "b_auth"), "b_auth on b_back");
-    assert!(required_networks(state).contains("b_back"));
+    assert!(required_networks(state).contains(&NetworkId::from("b_back")));
     add(state, "b_web", &["b_back"], &[ROUTER]);
     assert!(resolve_auth_host(state, "gate", "auth").contains("is ambiguous"));
 }
@@ -205,7 +205,7 @@ fn router_label_implies_enable_only_if_gateway_allows() {
         add(&mut state, "c", &["enabled"], &[("traefik.enable", "1")]);
         let has_strict_label = routes(&state).gateways["gate"].labels.contains_key(STRICT_LABEL);
         (
-            Vec::from_iter(required_networks(&state)).join(" "),
+            Vec::from_iter(required_networks(&state).into_iter().cloned()).join(" "),
             has_strict_label,
         )
     };
@@ -236,13 +236,13 @@ fn a_host_name_stays_bound_to_its_stack() {
         let deploy = |state: &mut ClusterState, name: &str, host: &str| {
             add(state, name, &["public"], &[ROUTER]);
             resolve_auth_host(state, name, host);
-            name_bindings::update(state, name);
+            name_bindings::update(state, &name.into());
             resolve_auth_host(state, name, host)
         };
         deploy(state, "a_web", host);
         for _ in 0..2 {
             add(state, "a_auth", &["public"], &[]);
-            name_bindings::update(state, "a_auth");
+            name_bindings::update(state, &"a_auth".into());
             assert_eq!(resolve_auth_host(state, "a_web", host), "a_auth on public");
             state.services.remove("a_auth");
             assert!(
@@ -279,7 +279,7 @@ fn middlewares_and_load_balancers_keep_first_binding() {
         ("traefik.http.routers.web.service", "api"),
     ];
     add(state, "a_web", &["public"], &user);
-    name_bindings::update(state, "a_web");
+    name_bindings::update(state, &"a_web".into());
     state.services.remove("a_api");
     let office = "skep.http.middlewares.office.compress";
     state
@@ -289,7 +289,7 @@ fn middlewares_and_load_balancers_keep_first_binding() {
         .spec
         .labels
         .insert(office.into(), "true".into());
-    name_bindings::update(state, "gate");
+    name_bindings::update(state, &"gate".into());
     let item = &routes(state).exposed["a_web"];
     assert_eq!(item.bound_middlewares, ["office@file", "own"]);
     assert_eq!(item.bound_load_balancers, ["api"]);

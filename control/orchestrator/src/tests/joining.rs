@@ -125,7 +125,7 @@ fn abandoned_joins_expire_after_an_hour_across_leaders() {
     report(&mut world, "fake", NodeState::Down);
     world.now += SECOND;
     let members = BTreeSet::from([1]);
-    let found: Vec<&str> = overdue(&world.state, &members, world.now).collect();
+    let found: Vec<&NodeId> = overdue(&world.state, &members, world.now).collect();
     assert_eq!(found, ["fake"]);
 }
 

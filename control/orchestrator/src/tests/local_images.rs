@@ -13,7 +13,7 @@ fn spec(reference: &str, nodes: &[&str]) -> ServiceSpec {
     spec.task.container.local_image = Some(Box::new(LocalImage {
         reference: reference.into(),
         architecture: "amd64".into(),
-        nodes: nodes.iter().map(|id| id.to_string()).collect(),
+        nodes: nodes.iter().map(|id| (*id).into()).collect(),
         ..LocalImage::default()
     }));
     spec

@@ -63,7 +63,7 @@ fn ten_thousand_services_fit_into_a_message() {
     let first = Service::clone(&world.state.services["first"]);
     for port in 2..10_000 {
         let mut service = first.clone();
-        (service.id, service.ports[0].published_port) = (format!("{port:025}"), port);
+        (service.id, service.ports[0].published_port) = (format!("{port:025}").into(), port);
         world.state.services.insert(service.id.clone(), Arc::new(service));
     }
     let default = |count: u32| {
@@ -79,7 +79,7 @@ fn ten_thousand_services_fit_into_a_message() {
     try_apply(&mut world, create(one("last", 10_000))).unwrap();
     let error = try_apply(&mut world, create(one("more", 10_001))).unwrap_err();
     assert!(error.contains("for 10001 services"), "{error}");
-    let items = assign(&world.state, "n1", &BTreeSet::new());
+    let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
     assert_eq!(items.published.len(), 10_000);
     let bytes: usize = items.published.values().map(Message::encoded_len).sum();
     assert!(bytes < MAX_MESSAGE_SIZE / 2, "{bytes}");
@@ -98,7 +98,7 @@ fn gateway_defaults_to_client_affinity() {
         spec
     };
     let by_client = |world: &World| {
-        let items = assign(&world.state, "n1", &BTreeSet::new());
+        let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
         ["gateway", "web"].map(|name| items.published[name].client_affinity)
     };
     try_apply(&mut world, create(spec("gateway", 80, None))).unwrap();

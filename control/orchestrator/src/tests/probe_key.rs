@@ -11,7 +11,7 @@ use crate::network::probe_key::next_step;
 /// A simulated leader. `tables` maps each connected node to the Raft index that the node has applied.
 struct KeyRotation {
     world: World,
-    tables: BTreeMap<String, u64>,
+    tables: BTreeMap<NodeId, u64>,
     keys: u8,
 }
 
@@ -53,7 +53,7 @@ impl KeyRotation {
 
     fn acknowledge(&mut self, ids: &[&str]) {
         for id in ids {
-            self.tables.insert(id.to_string(), self.world.state.index);
+            self.tables.insert((*id).into(), self.world.state.index);
         }
     }
 
@@ -75,7 +75,7 @@ impl KeyRotation {
 
     /// The first byte of the signing key, and the first byte of the other key that nodes accept.
     fn assigned_keys(&self) -> (u8, Option<u8>) {
-        let items = assign(&self.world.state, "m1", &Default::default());
+        let items = assign(&self.world.state, &"m1".into(), &Default::default());
         let swarm = items.swarm.expect("the swarm");
         (swarm.probe_key[0], swarm.secondary_probe_key.first().copied())
     }

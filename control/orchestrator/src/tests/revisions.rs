@@ -50,7 +50,10 @@ fn swarm(spec: ServiceSpec) -> World {
     };
     accept(&mut world, Change::CreatePayload(create));
     let id = "web".to_string();
-    accept(&mut world, Change::CreateService(CreateService { id, spec }));
+    accept(
+        &mut world,
+        Change::CreateService(CreateService { id: id.into(), spec }),
+    );
     world
 }
 
@@ -94,7 +97,7 @@ fn roll_out(world: &mut World, data: Option<String>, revoke: bool) {
 /// Asserts the only content that the node has, and the number of tasks that were ever created.
 #[track_caller]
 fn assert_runs(world: &World, content: &str, tasks: usize) {
-    let payloads = assign(&world.state, "n1", &BTreeSet::new()).payloads;
+    let payloads = assign(&world.state, &"n1".into(), &BTreeSet::new()).payloads;
     let contents: Vec<&[u8]> = payloads.values().map(|payload| &payload.data[..]).collect();
     assert_eq!(
         (contents, world.state.tasks.len()),

@@ -116,7 +116,7 @@ impl Leader {
         self.catalog.sync(&self.world.state);
         let mut changes = Vec::new();
         for node_id in self.world.state.nodes.keys() {
-            let view = self.views.entry(node_id.clone()).or_default();
+            let view = self.views.entry(node_id.to_string()).or_default();
             if self.catalog.is_current(node_id, view) {
                 continue;
             }
@@ -213,7 +213,7 @@ fn idle_services_are_skipped_while_others_stay_busy() {
         let id = format!("idle{number}");
         leader.apply(Change::CreateService(CreateService {
             spec: service_spec(&id, 0),
-            id,
+            id: id.into(),
         }));
     }
     leader.create_network("busy");
@@ -277,7 +277,7 @@ fn the_gateway_and_floating_ips_read_no_tasks_of_other_services() {
     leader.count("read", |leader| {
         let state = &leader.world.state;
         assert!(gateway::required_networks(state).is_empty() && gateway::assignments(state).is_empty());
-        assert!(gateway::is_network_in_use(state, "s0"));
+        assert!(gateway::is_network_in_use(state, &"s0".into()));
         floating_ip::ServiceIndex::new(state);
     });
     assert!(leader.work["read"] < 30 * REPLICAS, "{:?}", leader.work);

@@ -70,12 +70,12 @@ fn run_line(world: &mut World, line: &str) -> String {
             apply_and_describe(world, change)
         }
         ["network", "rm", id] => {
-            apply_and_describe(world, Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
+            apply_and_describe(world, Change::RemoveNetwork(RemoveNetwork { id: (*id).into() }))
         }
         ["service", "run", name, rest @ ..] => {
             let word = rest.first().unwrap_or(&"forbid");
             let run = RunService {
-                service_id: name.to_string(),
+                service_id: (*name).into(),
                 concurrency: Concurrency::parse(word).expect("concurrency") as i32,
                 ..Default::default()
             };
@@ -103,7 +103,7 @@ fn run_line(world: &mut World, line: &str) -> String {
         ["attach", id, node, network, rest @ ..] => {
             let change = CreateAttachment {
                 id: id.to_string(),
-                node_id: node.to_string(),
+                node_id: (*node).into(),
                 network: network.to_string(),
                 names: vec![format!("container-{id}")],
                 address: rest.first().unwrap_or(&"").to_string(),
@@ -115,7 +115,7 @@ fn run_line(world: &mut World, line: &str) -> String {
         ["detach", id, node] => {
             let change = UpdateAttachment {
                 id: id.to_string(),
-                node_id: node.to_string(),
+                node_id: (*node).into(),
                 container_id: None,
                 remove: true,
                 ..Default::default()
@@ -238,7 +238,7 @@ fn step(world: &mut World) -> String {
 fn node_names(world: &World, indexes: &[u32]) -> String {
     let name = |index: &u32| {
         let node = world.state.nodes.values().find(|n| n.index == *index);
-        node.map_or_else(|| format!("#{index}"), |n| n.id.clone())
+        node.map_or_else(|| format!("#{index}"), |n| n.id.to_string())
     };
     let names: Vec<String> = indexes.iter().map(name).collect();
     if names.is_empty() {
@@ -260,7 +260,7 @@ fn describe(action: &TaskAction) -> String {
             if c.node_id.is_empty() {
                 c.slot.to_string()
             } else {
-                c.node_id.clone()
+                c.node_id.to_string()
             },
             c.id,
             state_name(c.desired_state)
@@ -313,7 +313,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
     let known = world.state.nodes.get(name).cloned();
     let report = |state: NodeState| {
         Change::ReportNode(ReportNode {
-            id: id.clone(),
+            id: id.clone().into(),
             state: Some(state as i32),
             ..Default::default()
         })
@@ -347,18 +347,18 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
         "up" => report(NodeState::Ready),
         "unknown" => report(NodeState::Unknown),
         "cut-off" | "reached" => Change::ReportNode(ReportNode {
-            id: id.clone(),
+            id: id.clone().into(),
             is_isolated: Some(verb == "cut-off"),
             ..Default::default()
         }),
         "left" => Change::ReportNode(ReportNode {
-            id: id.clone(),
+            id: id.clone().into(),
             state: Some(NodeState::Down as i32),
             manager_address: Some(String::new()),
             ..Default::default()
         }),
         "rm" => Change::RemoveNode(RemoveNode {
-            id,
+            id: id.into(),
             force: words == ["--force"],
         }),
         "cpus" | "generic" => {
@@ -368,7 +368,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
                 _ => description.generic = generic(words[0]),
             }
             Change::ReportNode(ReportNode {
-                id,
+                id: id.into(),
                 description: Some(description),
                 ..Default::default()
             })
@@ -382,7 +382,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
             description.dsr = dsr as i32;
             description.dsr_text = text.to_string();
             Change::ReportNode(ReportNode {
-                id,
+                id: id.into(),
                 description: Some(description),
                 ..Default::default()
             })
@@ -397,7 +397,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
                 None => spec.availability = named_availability(verb) as i32,
             }
             Change::UpdateNode(UpdateNode {
-                id,
+                id: id.into(),
                 version: node.meta.version,
                 spec,
             })
@@ -437,7 +437,7 @@ fn create_network(name: &str, words: &[&str]) -> Change {
         }
     }
     Change::CreateNetwork(CreateNetwork {
-        id: name.to_string(),
+        id: name.into(),
         spec,
     })
 }
@@ -451,26 +451,26 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
         set(&mut spec, option, value);
     }
     let change = match verb {
-        "create" => Change::CreateService(CreateService { id, spec }),
+        "create" => Change::CreateService(CreateService { id: id.into(), spec }),
         "update" => Change::UpdateService(UpdateService {
-            id,
+            id: id.into(),
             version,
             spec,
             rollback: false,
         }),
         "stale" => Change::UpdateService(UpdateService {
-            id,
+            id: id.into(),
             version: version - 1,
             spec,
             rollback: false,
         }),
         "rollback" => Change::UpdateService(UpdateService {
-            id,
+            id: id.into(),
             version,
             spec,
             rollback: true,
         }),
-        "rm" => Change::RemoveService(RemoveService { id }),
+        "rm" => Change::RemoveService(RemoveService { id: id.into() }),
         _ => panic!("unknown verb {verb}"),
     };
     apply_and_describe(world, change)
@@ -537,7 +537,7 @@ fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
         ("rm", [_]) => Change::RemoveFloatingIp(RemoveFloatingIp { id }),
         ("move", [_, node]) => Change::MoveFloatingIp(MoveFloatingIp {
             id,
-            node_id: node.to_string(),
+            node_id: (*node).into(),
         }),
         _ => panic!("unknown command: ingress {verb} {words:?}"),
     };

@@ -39,10 +39,13 @@ fn update_after_concurrent_rollback_conflicts() {
     let mut world = World::new();
     let id = "s1".to_string();
     let spec = service_spec("web", 1);
-    world.apply(Change::CreateService(CreateService { id: id.clone(), spec }));
+    world.apply(Change::CreateService(CreateService {
+        id: id.clone().into(),
+        spec,
+    }));
     let save = |version| {
         Change::UpdateService(UpdateService {
-            id: id.clone(),
+            id: id.clone().into(),
             version,
             spec: service_spec("web", 2),
             rollback: false,
@@ -50,19 +53,19 @@ fn update_after_concurrent_rollback_conflicts() {
     };
     assert_eq!(
         world
-            .apply(save(world.state.services[&id].meta.version))
+            .apply(save(world.state.services[id.as_str()].meta.version))
             .rejection,
         None
     );
-    let seen = world.state.services[&id].meta.version;
+    let seen = world.state.services[id.as_str()].meta.version;
     let action = Some(TaskAction::UpdateStatus(SetUpdateStatus {
-        service_id: id.clone(),
+        service_id: id.clone().into(),
         rollback: true,
         ..Default::default()
     }));
     let steps = vec![TaskStep { action }];
     world.apply(Change::PlanTasks(PlanTasks { steps }));
-    assert_eq!(world.state.services[&id].spec, service_spec("web", 1));
+    assert_eq!(world.state.services[id.as_str()].spec, service_spec("web", 1));
     let refused = world.apply(save(seen)).rejection.map(|refused| refused.message);
     assert_eq!(refused.as_deref(), Some("update out of sequence"));
 }

@@ -57,7 +57,10 @@ pub fn create(world: &mut World, name: &str, volumes: &[&str], change: impl FnOn
     spec.task.container.mounts = volumes.iter().map(mount).collect();
     change(&mut spec);
     let id = name.to_string();
-    accept(world, Change::CreateService(CreateService { id, spec }));
+    accept(
+        world,
+        Change::CreateService(CreateService { id: id.into(), spec }),
+    );
 }
 
 pub fn with_database() -> World {
@@ -87,7 +90,7 @@ pub fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
 pub fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     let mut report = ReportVolumeJob {
         id: id.to_string(),
-        node_id: "n1".to_string(),
+        node_id: "n1".into(),
         phase: phase as i32,
         ..ReportVolumeJob::default()
     };
@@ -111,7 +114,7 @@ fn start_restore(world: &mut World) {
     let job = VolumeJob {
         id: "r".to_string(),
         kind: Restore as i32,
-        node_id: "n1".to_string(),
+        node_id: "n1".into(),
         volumes: vec!["data".to_string()],
         ..VolumeJob::default()
     };
@@ -238,7 +241,7 @@ fn clusters_and_caches_are_excluded_with_a_reason() {
     });
     world.settle();
     assert_eq!(tick(&mut world), [(Backup, "own".to_string())]);
-    let left_out = Policy::for_node(&world.state, "n1").excluded;
+    let left_out = Policy::for_node(&world.state, &"n1".into()).excluded;
     assert!(
         left_out["members"].contains("service store is a cluster"),
         "{left_out:?}"
@@ -286,7 +289,7 @@ fn a_restore_swaps_data_only_while_no_task_runs() {
     world.settle();
     assert_eq!(
         (task(&world).status.state(), task(&world).node_id),
-        (TaskState::Running, "n1".to_string())
+        (TaskState::Running, "n1".into())
     );
 }
 

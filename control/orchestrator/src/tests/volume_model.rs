@@ -119,7 +119,7 @@ impl Model {
     }
 
     /// The errors of the tasks that should run and do not, by task id.
-    fn waiting(&self) -> BTreeMap<String, String> {
+    fn waiting(&self) -> BTreeMap<TaskId, String> {
         let tasks = self.world.state.tasks.values();
         let waiting = tasks.filter(|task| should_run(task) && task.status.state() != TaskState::Running);
         waiting

@@ -133,7 +133,7 @@ impl Simulation {
                     self.world.apply(change);
                 }
             }
-            Event::Deliver(id) if self.world.state.may_run(id) => {
+            Event::Deliver(id) if self.world.state.may_run(&id.into()) => {
                 let released = self.world.state.tasks.keys().cloned().collect();
                 self.host(id).items = self.world.items(id, &released);
             }
@@ -167,12 +167,12 @@ impl Simulation {
                 let tasks = self.world.state.tasks.values();
                 let ids: Vec<String> = tasks
                     .filter(|t| t.service.name == SERVICES[number].0)
-                    .map(|t| t.id.clone())
+                    .map(|t| t.id.to_string())
                     .collect();
                 for host in self.hosts.values_mut() {
                     host.ended.extend(
                         ids.iter()
-                            .filter(|id| host.running.remove(*id).is_some())
+                            .filter(|id| host.running.remove((*id).as_str()).is_some())
                             .cloned(),
                     );
                 }
@@ -202,7 +202,7 @@ impl Simulation {
                 let id = format!("s{}", self.world.state.index);
                 assert_eq!(
                     self.world
-                        .apply(Change::CreateService(CreateService { id, spec }))
+                        .apply(Change::CreateService(CreateService { id: id.into(), spec }))
                         .rejection,
                     None
                 );
@@ -252,24 +252,24 @@ impl Simulation {
         let items = self.host(id).items.clone();
         self.host(id)
             .running
-            .retain(|task, _| items.tasks.contains_key(task));
+            .retain(|task, _| items.tasks.contains_key(task.as_str()));
         for task in items.tasks.values() {
             let host = self.host(id);
             let state = match task.desired_state {
                 _ if task.should_stop() => TaskState::Shutdown,
-                _ if host.ended.contains(&task.id) => TaskState::Failed,
+                _ if host.ended.contains(task.id.as_str()) => TaskState::Failed,
                 desired if desired == TaskState::Ready as i32 => TaskState::Ready,
                 _ => TaskState::Running,
             };
-            host.running.remove(&task.id);
+            host.running.remove(task.id.as_str());
             if state == TaskState::Running {
                 let mounts = task.spec.container.mounts.iter();
                 host.running.insert(
-                    task.id.clone(),
+                    task.id.to_string(),
                     mounts.map(|mount| mount.source.clone()).collect(),
                 );
             }
-            if self.world.state.may_run(id) && self.world.state.tasks.contains_key(&task.id) {
+            if self.world.state.may_run(&id.into()) && self.world.state.tasks.contains_key(&task.id) {
                 self.world.report(&task.id, state);
             }
         }
@@ -332,7 +332,11 @@ impl Simulation {
 
     fn report(&mut self, node_id: &str, id: &str, edit: impl FnOnce(&mut MoveStatus)) {
         let state = &self.world.state;
-        let Some(of) = state.volume_moves.get(id).filter(|_| state.may_run(node_id)) else {
+        let Some(of) = state
+            .volume_moves
+            .get(id)
+            .filter(|_| state.may_run(&node_id.into()))
+        else {
             return;
         };
         let mut status = if of.from == node_id {
@@ -344,8 +348,11 @@ impl Simulation {
         edit(&mut status);
         let id = id.to_string();
         let node_id = node_id.to_string();
-        self.world
-            .apply(Change::ReportMove(ReportMove { id, node_id, status }));
+        self.world.apply(Change::ReportMove(ReportMove {
+            id,
+            node_id: node_id.into(),
+            status,
+        }));
     }
 
     /// With all nodes back, every move ends and every service runs.

@@ -34,7 +34,7 @@ fn scan(world: &mut World, node_id: &str, states: &[(&str, VolumeState)], marker
         }
     };
     let report = ReportVolumes {
-        node_id: node_id.to_string(),
+        node_id: node_id.into(),
         scan: world.state.volume_scans.get(node_id).copied().unwrap_or(0),
         statuses: states.iter().map(status).collect(),
         markers,
@@ -70,7 +70,13 @@ fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Rejection> {
 fn remove_node(world: &mut World, id: &str) {
     world.set_state(id, NodeState::Down);
     let id = id.to_string();
-    accept(world, Change::RemoveNode(RemoveNode { id, force: false }));
+    accept(
+        world,
+        Change::RemoveNode(RemoveNode {
+            id: id.into(),
+            force: false,
+        }),
+    );
     world.plan();
 }
 
@@ -144,7 +150,13 @@ fn a_forgotten_volume_starts_empty() {
     let mut world = saved();
     for volume in ["data", "log"].map(str::to_string) {
         let node_id = "n1".to_string();
-        accept(&mut world, Change::ForgetVolume(ForgetVolume { volume, node_id }));
+        accept(
+            &mut world,
+            Change::ForgetVolume(ForgetVolume {
+                volume,
+                node_id: node_id.into(),
+            }),
+        );
     }
     assert_eq!(restart(&mut world), "");
     assert_eq!(sources(&world, "n1"), [VolumeSource::Adopt; 2]);
@@ -168,7 +180,7 @@ fn a_worker_cannot_claim_a_newer_generation() {
     scan(&mut world, "n2", &[], vec![marker]);
     assert_eq!(
         (restart(&mut world), record(&world, "data").node_id),
-        (String::new(), "n1".to_string())
+        (String::new(), "n1".into())
     );
 }
 
@@ -179,9 +191,14 @@ fn a_restore_does_not_replace_another_volume_of_that_name() {
         spec.task.placement.get_or_insert_default().constraints = vec!["node.hostname==n2".to_string()];
     });
     world.settle();
-    let other = local_volumes::record(&world.state, "n2", "data").unwrap().clone();
+    let other = local_volumes::record(&world.state, &"n2".into(), "data")
+        .unwrap()
+        .clone();
     remove_node(&mut world, "n1");
-    assert_eq!(local_volumes::record(&world.state, "n2", "data"), Some(&other));
+    assert_eq!(
+        local_volumes::record(&world.state, &"n2".into(), "data"),
+        Some(&other)
+    );
     assert!(
         faults(&world)
             .concat()

@@ -99,7 +99,7 @@ fn faults(world: &World) -> String {
 }
 
 fn fail_over(world: &mut World) {
-    let of = failover::propose(&world.state, "n1", &["data".to_string()]).unwrap();
+    let of = failover::propose(&world.state, &"n1".into(), &["data".to_string()]).unwrap();
     accept(
         world,
         Change::StartMoves(StartMoves {
@@ -157,7 +157,11 @@ fn linked_volumes_share_one_replication_assigned_to_two_nodes() {
         (copies(&world), faults(&world)),
         (vec!["data,log n1>n2".to_string()], String::new())
     );
-    let reported = ["n1", "n2", "n3"].map(|id| assign(&world.state, id, &BTreeSet::new()).replications.len());
+    let reported = ["n1", "n2", "n3"].map(|id| {
+        assign(&world.state, &id.into(), &BTreeSet::new())
+            .replications
+            .len()
+    });
     assert_eq!(reported, [1, 1, 0]);
     assert_eq!(
         snapshot::decode(&snapshot::encode(&world.state)).unwrap(),
@@ -169,7 +173,7 @@ fn linked_volumes_share_one_replication_assigned_to_two_nodes() {
 fn clusters_caches_and_labelled_services_are_excluded() {
     let reason = |world: World| {
         assert_eq!(copies(&world), Vec::<String>::new());
-        policy::groups_on_node(&world.state, "n1")[0].no_standby_reason()
+        policy::groups_on_node(&world.state, &"n1".into())[0].no_standby_reason()
     };
     assert!(
         reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("replicates its own data")
@@ -259,7 +263,7 @@ fn recovery_points_survive_restart_and_are_bounded() {
 fn failover_starts_task_on_standby_and_reports_retained_data() {
     let mut world = world(|_| ());
     assert!(
-        failover::propose(&world.state, "n1", &["data".into()])
+        failover::propose(&world.state, &"n1".into(), &["data".into()])
             .unwrap_err()
             .contains("not down")
     );
@@ -294,7 +298,7 @@ fn failover_starts_task_on_standby_and_reports_retained_data() {
     world.settle();
     assert_eq!(task_node(&world), "", "the copy is not unpacked yet");
     assert!(
-        assign(&world.state, "n2", &BTreeSet::new())
+        assign(&world.state, &"n2".into(), &BTreeSet::new())
             .replications
             .values()
             .all(|copy| copy.is_paused)
@@ -331,7 +335,7 @@ fn failover_starts_task_on_standby_and_reports_retained_data() {
     accept(
         &mut world,
         Change::ForgetVolume(ForgetVolume {
-            node_id: String::new(),
+            node_id: NodeId::new(),
             volume: "data.newer".into(),
         }),
     );
@@ -405,7 +409,7 @@ fn failover_needs_both_witness_votes_and_keeps_revoked_lease() {
     );
     world.set_state("n1", NodeState::Ready);
     lead(&mut world);
-    assert!(assign(&world.state, "n1", &BTreeSet::new()).leases[&id].is_lost);
+    assert!(assign(&world.state, &"n1".into(), &BTreeSet::new()).leases[&id].is_lost);
     report_move(
         &mut world,
         "n1",
@@ -463,7 +467,7 @@ fn stale_standby_needs_manual_failover() {
                 &mut world,
                 Change::ReportLease(ReportLease {
                     id: id.clone(),
-                    node_id,
+                    node_id: node_id.into(),
                     epoch: 1,
                     silence,
                     is_expiring: false,
@@ -504,7 +508,7 @@ fn workers_can_renew_lease_and_witness_keys_are_distinct() {
             if id == "n6" { "n2,n3,n4,n6" } else { "n2,n3" }
         );
     }
-    let key = |id| {
+    let key = |id: &NodeId| {
         assign(&world.state, id, &BTreeSet::new())
             .leases
             .into_values()
@@ -513,7 +517,10 @@ fn workers_can_renew_lease_and_witness_keys_are_distinct() {
             .terms
             .key
     };
-    assert_eq!(BTreeSet::from(["n1", "n2", "n3"].map(key)).len(), 3);
+    assert_eq!(
+        BTreeSet::from(["n1", "n2", "n3"].map(|id| key(&id.into()))).len(),
+        3
+    );
 }
 
 #[test]
@@ -600,7 +607,7 @@ fn data_goes_only_to_allowed_nodes() {
     let mut world = world(label(labels::NODES, "node.hostname!=n2"));
     assert_eq!(copies(&world), ["data,log n1>n3"]);
     let is_paused = |world: &World| {
-        let items = assign(&world.state, "n1", &BTreeSet::new());
+        let items = assign(&world.state, &"n1".into(), &BTreeSet::new());
         Vec::from_iter(items.replications.values().map(|copy| copy.is_paused))
     };
 

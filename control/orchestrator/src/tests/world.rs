@@ -145,13 +145,13 @@ impl World {
     /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any
     /// node reported a change.
     pub fn run_nodes(&mut self) -> bool {
-        let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
+        let nodes: Vec<NodeId> = self.state.nodes.keys().cloned().collect();
         let mut acted = false;
         for node_id in &nodes {
-            if !self.state.may_run(node_id) {
+            if !self.state.may_run(&node_id.as_str().into()) {
                 continue;
             }
-            let released: BTreeSet<String> = self.state.tasks.keys().cloned().collect();
+            let released: BTreeSet<TaskId> = self.state.tasks.keys().cloned().collect();
             let items = self.items(node_id, &released);
             let reports: Vec<TaskReport> = items
                 .tasks
@@ -169,13 +169,13 @@ impl World {
 
     /// Returns a node's assignments. For some states, also checks that the leader's catalog agrees. Checking
     /// all states takes too long.
-    pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Assignments {
+    pub fn items(&self, node_id: &str, released: &BTreeSet<TaskId>) -> Assignments {
         match self.state.index % 8 {
             0 => self
                 .followers
                 .borrow_mut()
                 .sync_node(&self.state, node_id, released),
-            _ => assign(&self.state, node_id, released),
+            _ => assign(&self.state, &node_id.into(), released),
         }
     }
 
@@ -225,12 +225,16 @@ impl World {
         spec.availability = availability as i32;
         let id = node.to_string();
         let version = known.meta.version;
-        self.apply(Change::UpdateNode(UpdateNode { id, version, spec }));
+        self.apply(Change::UpdateNode(UpdateNode {
+            id: id.into(),
+            version,
+            spec,
+        }));
     }
 
     pub fn set_state(&mut self, node: &str, state: NodeState) {
         self.apply(Change::ReportNode(ReportNode {
-            id: node.to_string(),
+            id: node.into(),
             state: Some(state as i32),
             ..Default::default()
         }));
@@ -272,7 +276,7 @@ fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
         _ => "",
     };
     TaskReport {
-        task_id: task_id.to_string(),
+        task_id: task_id.into(),
         status: TaskStatus {
             state: state as i32,
             timestamp: now,
@@ -285,7 +289,7 @@ fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
 /// A ready worker with two CPUs and 4 GiB of memory.
 pub fn node(id: &str) -> Node {
     Node {
-        id: id.to_string(),
+        id: id.into(),
         state: NodeState::Ready as i32,
         description: Some(NodeDescription {
             hostname: id.to_string(),

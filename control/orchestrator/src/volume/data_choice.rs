@@ -83,7 +83,7 @@ pub fn change(
     Ok(Change::ChooseVolume(choose))
 }
 
-fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
+fn node_id(state: &ClusterState, reference: &str) -> Result<NodeId, String> {
     let nodes = state.nodes.values().filter(|node| !node.has_left);
     let found = nodes.filter(|node| node.id == reference || node_name(node) == reference);
     match Vec::from_iter(found).as_slice() {

@@ -28,7 +28,7 @@ struct VolumeUser {
 /// slot that is waiting or has finished.
 pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
-    node_id: &'a str,
+    node_id: &'a NodeId,
     users: Vec<VolumeUser>,
 }
 
@@ -36,7 +36,7 @@ pub struct VolumeUsers<'a> {
 /// of them.
 pub struct MoveGroup<'a> {
     state: &'a ClusterState,
-    node_id: &'a str,
+    node_id: &'a NodeId,
     pub volumes: BTreeSet<String>,
     tasks: Vec<Arc<Task>>,
     /// The tasks that mount one of the group's directories without listing it in the label
@@ -45,7 +45,7 @@ pub struct MoveGroup<'a> {
 }
 
 impl<'a> VolumeUsers<'a> {
-    pub fn on_node(state: &'a ClusterState, node_id: &'a str) -> VolumeUsers<'a> {
+    pub fn on_node(state: &'a ClusterState, node_id: &'a NodeId) -> VolumeUsers<'a> {
         let mut newest: BTreeMap<(&str, u64), &Arc<Task>> = BTreeMap::new();
         let mut tasks = Vec::new();
         for task in state
@@ -160,7 +160,7 @@ impl<'a> VolumeUsers<'a> {
 
 /// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
 /// to bring them together.
-fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<String> {
+fn volumes_on(state: &ClusterState, task: &Task, node_id: &NodeId) -> BTreeSet<String> {
     let mut names = local_volumes::task_volumes(state, task);
     if !local_volumes::is_live(task) {
         for record in lookup::slot_volumes(state, task) {
@@ -174,7 +174,7 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
 
 /// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The
 /// service's data could be on any node, but its volumes still belong together.
-fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
+fn placeholder_task(state: &ClusterState, service: &Service, node_id: &NodeId) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement_labels::stays_with_data(service) {
         return None;
     }
@@ -370,7 +370,7 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
 
 /// Builds the node's move assignments. The source gets no assignment for a failed move, or for a failover
 /// that is still in progress.
-pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
+pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Vec<MoveAssignment> {
     let assignment = |volume_move: &VolumeMove| {
         let is_source = volume_move.from == node_id;
         let (status, peer_id) = if is_source {

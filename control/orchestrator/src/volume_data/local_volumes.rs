@@ -84,7 +84,7 @@ pub fn user_of(task: &Task) -> String {
 }
 
 /// Returns the record of the volume with this name on the node.
-pub fn record<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+pub fn record<'a>(state: &'a ClusterState, node_id: &NodeId, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = state.volumes.by(By::Node, node_id).map(|record| &**record);
     records.find(|record| record.node_id == node_id && record.name == name)
 }
@@ -150,7 +150,7 @@ pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
         task_id: &task.id,
         task_name: &name,
         task_slot: if task.slot == 0 {
-            node_id.clone()
+            node_id.to_string()
         } else {
             task.slot.to_string()
         },
@@ -163,10 +163,9 @@ pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
 
 /// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on
 /// a node.
-pub fn node_with_data(task: &Task) -> &String {
-    static NO_NODE: String = String::new();
+pub fn node_with_data(task: &Task) -> &NodeId {
     if task.is_data_elsewhere {
-        &NO_NODE
+        NodeId::NONE
     } else if task.ran_at.is_some() && !task.is_data_moved {
         &task.node_id
     } else {
@@ -187,7 +186,7 @@ pub fn writers<'a>(state: &'a ClusterState, volume_move: &'a VolumeMove) -> impl
 /// The tasks whose containers may use one of these volumes on the node.
 pub fn live_users<'a>(
     state: &'a ClusterState,
-    node_id: &'a str,
+    node_id: &'a NodeId,
     volumes: &'a [String],
 ) -> impl Iterator<Item = &'a Task> {
     let tasks = state.tasks.by(By::LiveOn, node_id).map(|task| &**task);
@@ -195,7 +194,7 @@ pub fn live_users<'a>(
 }
 
 /// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
-pub fn describe_active_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+pub fn describe_active_job(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Option<String> {
     state.volume_jobs.values().find_map(|job| {
         let volume = job.first_shared_volume(node_id, volumes)?;
         let kind = job.kind().as_str();
@@ -242,7 +241,7 @@ pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> 
 
 /// A node that must not run a task, and why.
 pub struct NodeExclusion {
-    pub node_id: String,
+    pub node_id: NodeId,
     /// The user-facing reason.
     pub reason: String,
 }
@@ -254,7 +253,7 @@ pub struct NodeExclusion {
 /// removed. A node is also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
-    let mut exclude = |node_id: &String, text: String| {
+    let mut exclude = |node_id: &NodeId, text: String| {
         let node_id = node_id.clone();
         exclusions.push(NodeExclusion {
             node_id,

@@ -59,7 +59,7 @@ pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<T
     let assignments = routes(state);
     let gateway = assignments.gateways.into_values().next()?;
     let services = assignments.exposed.into_values().map(|service| ExposedService {
-        id: service.service_id,
+        id: service.service_id.into(),
         name: service.name,
         stack: service.stack,
         labels: service.labels,
@@ -197,7 +197,7 @@ mod tests {
 
     fn service(state: &mut ClusterState, name: &str, image: &str, labels: &[(&str, &str)]) {
         let mut service = Service {
-            id: name.to_string(),
+            id: name.into(),
             ..Service::default()
         };
         service.spec.name = name.to_string();

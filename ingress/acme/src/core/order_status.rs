@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::NodeId;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::{ClusterState, serves, should_run};
 
@@ -102,7 +103,7 @@ pub fn next_action<'a>(
 /// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. Returns
 /// `None` if no gateway runs, in which case validation would fail. `tables` comes from
 /// [`skep_manager::ManagerApi::applied_indexes`].
-pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
+pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<NodeId, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state
         .tasks

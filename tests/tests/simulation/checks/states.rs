@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_model::{Assignments, Node};
+use skep_model::{Assignments, Node, NodeId, TaskId};
 use skep_orchestrator::state::{ClusterState, holds_addresses, occupies_slot, slot_key_of};
 
 use crate::engine::STAMP;
@@ -14,8 +14,8 @@ pub struct States {
     /// The first state that was seen at each index.
     by_index: BTreeMap<u64, Arc<ClusterState>>,
     /// The node of each Raft id and of each task that ever existed.
-    raft_ids: BTreeMap<u64, String>,
-    task_nodes: BTreeMap<String, String>,
+    raft_ids: BTreeMap<u64, NodeId>,
+    task_nodes: BTreeMap<TaskId, NodeId>,
     /// Each image is deployed once. So a change to an image in this set is a rollback.
     images: BTreeSet<String>,
     /// The images that a rollback has replaced.

@@ -19,7 +19,7 @@ pub fn attachments(cx: &mut Context) -> Vec<NetworkAttachmentConfig> {
         "" => {}
         HOST => {
             return vec![NetworkAttachmentConfig {
-                target: HOST.to_string(),
+                target: HOST.into(),
                 ..NetworkAttachmentConfig::default()
             }];
         }
@@ -35,7 +35,7 @@ pub fn attachments(cx: &mut Context) -> Vec<NetworkAttachmentConfig> {
             continue;
         };
         let mut attachment = NetworkAttachmentConfig {
-            target: network.name.clone(),
+            target: network.name.clone().into(),
             aliases: options
                 .iter()
                 .flat_map(|options| options.aliases.clone())

@@ -1,7 +1,7 @@
 //! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to
 //! create it.
 
-use skep_model::NetworkAttachment;
+use skep_model::{NetworkAttachment, NodeId};
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::template::spec::ExpandError;
 
@@ -10,7 +10,7 @@ use crate::task_files::FileMount;
 /// The node-specific inputs for creating a container.
 #[derive(Clone, Debug, Default)]
 pub struct NodeContext {
-    pub node_id: String,
+    pub node_id: NodeId,
     pub os: String,
     pub architecture: String,
     /// The Engine's API version (1.x).

@@ -75,7 +75,7 @@ impl<'a> Declarations<'a> {
     pub fn network(&mut self, id: &str) -> (String, String) {
         let found = self.networks.iter().find(|network| network["Id"] == id);
         let name = found.map(|network| text(&network["Name"]));
-        let name = name.or(predefined_name(id)).unwrap_or(id).to_string();
+        let name = name.or(predefined_name(&id.into())).unwrap_or(id).to_string();
         let Some(network) = found.filter(|network| network["Labels"][STACK_LABEL] == self.stack) else {
             return (self.external("networks", &name), name);
         };

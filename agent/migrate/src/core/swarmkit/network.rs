@@ -21,7 +21,7 @@ pub fn network(network: &mut Message) -> Network {
     // Skip the driver state, which has only the VNIs that the old swarm allocated.
     network.skip(&[4]);
     Network {
-        id: network.string(1),
+        id: network.string(1).into(),
         meta: meta(network),
         spec,
         ..Network::default()

@@ -25,7 +25,7 @@ pub fn node(node: &mut Message) -> Node {
         address
     });
     let parsed = Node {
-        id: node.string(1),
+        id: node.string(1).into(),
         meta: meta(node),
         spec: node.message(3, "Spec", spec),
         description: node.optional(4, "Description", description),

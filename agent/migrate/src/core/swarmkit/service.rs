@@ -13,7 +13,7 @@ const UNFINISHED_UPDATE_STATES: [u64; 4] = [1, 2, 4, 5];
 
 #[derive(Clone, Debug, Default)]
 pub struct OldService {
-    pub id: String,
+    pub id: ServiceId,
     pub created_at: Timestamp,
     pub spec: ServiceSpec,
     /// The spec that a rollback restores. `None` if there is none, or if Skep cannot represent all of it.
@@ -33,7 +33,7 @@ pub fn service(service: &mut Message) -> OldService {
         .pop()
         .map(|bytes| protobuf::read(bytes, spec));
     OldService {
-        id: service.string(1),
+        id: service.string(1).into(),
         created_at: meta(service).created_at,
         spec: service.message(3, "Spec", spec),
         previous_spec: previous.and_then(|(spec, issues)| issues.is_empty().then_some(spec)),
@@ -173,7 +173,7 @@ fn update(config: &mut Message) -> UpdateConfig {
 
 fn network(network: &mut Message) -> NetworkAttachmentConfig {
     NetworkAttachmentConfig {
-        target: network.string(1),
+        target: network.string(1).into(),
         aliases: network.strings(2),
         driver_opts: network.labels(4),
     }

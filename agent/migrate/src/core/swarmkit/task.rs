@@ -7,11 +7,11 @@ use crate::core::protobuf::Message;
 
 #[derive(Clone, Debug, Default)]
 pub struct OldTask {
-    pub id: String,
+    pub id: TaskId,
     pub created_at: Timestamp,
-    pub service_id: String,
+    pub service_id: ServiceId,
     pub slot: u64,
-    pub node_id: String,
+    pub node_id: NodeId,
     pub desired_state: TaskState,
     pub status: TaskStatus,
     /// The run of a job that the task belongs to.
@@ -38,16 +38,16 @@ impl OldTask {
 
 pub fn task(task: &mut Message) -> OldTask {
     let parsed = OldTask {
-        id: task.string(1),
+        id: task.string(1).into(),
         created_at: meta(task).created_at,
         standalone_container: task.message(3, "Spec", |spec| {
             let container = spec.optional(8, "Attachment", |attachment| attachment.string(1));
             spec.skip_rest();
             container
         }),
-        service_id: task.string(4),
+        service_id: task.string(4).into(),
         slot: task.uint64(5),
-        node_id: task.string(6),
+        node_id: task.string(6).into(),
         status: task.message(9, "Status", status),
         desired_state: state(task, 10),
         networks: task.list(11, "Networks", network_name),

@@ -16,7 +16,7 @@ pub struct TranslateOptions {
     /// A cluster object with the new swarm's root certificate, tokens and keys.
     pub keys: Cluster,
     /// This host's node id: its id in the old swarm, or a new one.
-    pub node_id: String,
+    pub node_id: NodeId,
     /// The user's `--allow` options.
     pub allowed: Vec<AllowRule>,
     /// The firewalls of the old swarm's hosts.

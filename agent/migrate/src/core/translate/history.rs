@@ -63,7 +63,7 @@ impl Builder<'_> {
 
     /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no
     /// other node would run it.
-    fn needs_old_node(&self, spec: &ServiceSpec, node_id: &str) -> bool {
+    fn needs_old_node(&self, spec: &ServiceSpec, node_id: &NodeId) -> bool {
         let mut nodes = self.old.nodes.iter();
         let is_paused = |node: &Node| node.id == node_id && node.spec.availability() == Availability::Pause;
         has_host_data(spec)
@@ -100,7 +100,7 @@ impl Builder<'_> {
         service: &OldService,
         task: &OldTask,
         mut status: TaskStatus,
-    ) -> Result<String, String> {
+    ) -> Result<TaskId, String> {
         // Use a new task id, because the old container still has the old id in its name and labels.
         let id = derive_id(&task.id);
         let create = create_task(service, task, id.clone());
@@ -147,10 +147,10 @@ impl Builder<'_> {
         }))
     }
 
-    fn report(&mut self, node_id: &str, task_id: &str, status: TaskStatus) -> Result<(), String> {
-        let task_id = task_id.to_string();
+    fn report(&mut self, node_id: &NodeId, task_id: &TaskId, status: TaskStatus) -> Result<(), String> {
+        let task_id = task_id.clone();
         self.apply(Change::ReportTasks(ReportTasks {
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             reports: vec![TaskReport { task_id, status }],
         }))
     }
@@ -203,7 +203,7 @@ fn task_with_latest_data<'a>(slot_tasks: &[&'a OldTask]) -> Option<&'a OldTask> 
     ran.max_by_key(|task| (task.is_desired(), task.created_at))
 }
 
-fn create_task(service: &OldService, task: &OldTask, id: String) -> CreateTask {
+fn create_task(service: &OldService, task: &OldTask, id: TaskId) -> CreateTask {
     let node_id = is_global(&service.spec).then(|| task.node_id.clone());
     CreateTask {
         id,
@@ -216,8 +216,8 @@ fn create_task(service: &OldService, task: &OldTask, id: String) -> CreateTask {
 }
 
 /// Derives a new task id deterministically from `id`.
-fn derive_id(id: &str) -> String {
+fn derive_id(id: &TaskId) -> TaskId {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest(&SHA256, id.as_bytes()).as_ref()[..16]);
-    object_id(bytes)
+    object_id(bytes).into()
 }

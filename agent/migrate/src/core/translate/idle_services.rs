@@ -51,7 +51,7 @@ impl Builder<'_> {
 
     /// Picks the host that has the current data. If `hosts` has several, picks the one on which another
     /// service runs with one of the volumes, provided that there is exactly one.
-    fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<String> {
+    fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<NodeId> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();
             let mut running =

@@ -42,8 +42,8 @@ impl Builder<'_> {
     fn create_service(&mut self, old: &OldService) -> Result<(), String> {
         let id = old.id.clone();
         let spec = self.translate_spec(&old.spec);
-        let networks = networks_of(&spec).iter().map(|network| &network.target);
-        let payloads = references(&spec.task.container).map(|(_, reference)| &reference.id);
+        let networks = networks_of(&spec).iter().map(|network| network.target.as_str());
+        let payloads = references(&spec.task.container).map(|(_, reference)| reference.id.as_str());
         if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
@@ -84,7 +84,7 @@ impl Builder<'_> {
     fn exists(&self, id: &str) -> bool {
         let state = &self.state;
         let is_payload = state.secrets.contains_key(id) || state.configs.contains_key(id);
-        is_payload || state.networks.contains_key(id) || predefined_name(id).is_some()
+        is_payload || state.networks.contains_key(id) || predefined_name(&id.into()).is_some()
     }
 
     fn translate_spec(&self, old: &ServiceSpec) -> ServiceSpec {

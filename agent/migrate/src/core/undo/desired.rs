@@ -173,9 +173,9 @@ fn map_node_ids(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
         .iter_mut()
         .flat_map(|mapped| &mut mapped.constraints);
     for text in constraints.filter(|text| text.trim_start().starts_with("node.id")) {
-        let named = skep.nodes.values().find(|node| text.contains(&node.id));
+        let named = skep.nodes.values().find(|node| text.contains(node.id.as_str()));
         if let Some((node, mapped)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
-            *text = text.replace(&node.id, &mapped.id);
+            *text = text.replace(node.id.as_str(), &mapped.id);
         }
     }
 }

@@ -72,12 +72,13 @@ impl NormalizedState {
                     .as_ref()
                     .is_some_and(|value| uses_ingress(&value.ports))
         });
-        let networks = networks.chain(ingress.map(|(name, _)| name));
+        let networks = networks
+            .map(NetworkId::as_str)
+            .chain(ingress.map(|(name, _)| name.as_str()));
         let payloads = references(&spec.task.container)
             .map(|(kind, value)| Dependency::Payload(kind, value.name.clone()));
         networks
-            .cloned()
-            .map(Dependency::Network)
+            .map(|name| Dependency::Network(name.to_string()))
             .chain(payloads)
             .collect()
     }
@@ -97,7 +98,7 @@ fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
             .get(&attachment.target)
             .map(|network| network.spec.name.as_str());
         if let Some(name) = stored.or(predefined_name(&attachment.target)) {
-            attachment.target = name.to_string();
+            attachment.target = name.into();
         }
     }
     let container = &mut spec.task.container;

@@ -15,7 +15,7 @@ pub struct Scope {
     /// Skep are always kept.
     pub prune: bool,
     /// The ids of the Skep nodes whose labels and availability are copied back. Roles are never copied.
-    pub nodes: BTreeSet<String>,
+    pub nodes: BTreeSet<NodeId>,
     /// Whether the swarm's settings and its ingress network are copied back.
     pub settings: bool,
     /// Whether Docker's tasks were interrupted. Docker does not replace such tasks unless their restart

@@ -29,7 +29,7 @@ pub enum Step {
     CreateService(ServiceSpec),
     UpdateNode {
         /// The node's id in the Docker swarm.
-        id: String,
+        id: NodeId,
         name: String,
         spec: NodeSpec,
     },

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_host::say;
+use skep_model::ServiceId;
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT};
 use super::progress_record::Phase;
@@ -33,7 +34,7 @@ impl Migrator {
         let docker = &observed.docker.backup.state.services;
         let skep = &observed.skep.services;
         let is_done = self.record.is_done();
-        let exists = |id: &String| skep.contains_key(id) || !is_done && docker.contains_key(id);
+        let exists = |id: &ServiceId| skep.contains_key(id) || !is_done && docker.contains_key(id);
         self.record.baseline.retain(exists);
         Ok(())
     }

@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn node_name_cannot_inject_options() {
         let host = |name: &str| Host {
-            id: "id".to_string(),
+            id: "id".into(),
             name: name.to_string(),
             address: [192, 0, 2, 1].into(),
             spec: Default::default(),

@@ -1,13 +1,13 @@
 //! Formats the output of a multi-host migration: the steps of the plan, what runs where, and how to undo it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use skep_model::ServiceSpec;
+use skep_model::{NodeId, ServiceId, ServiceSpec};
 use skep_orchestrator::state::ClusterState;
 
 use super::migrator::{Migrator, ObservedState};
-use super::progress_record::{Host, Ids, MigrationRecord, Phase};
+use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::Swarm;
 use crate::core::downtime::{self, Container, Downtime, HostMeasurements};
 use crate::core::forwarded_ports::plan_notes;
@@ -19,7 +19,7 @@ use crate::engine::in_place::saved_swarm_dir;
 use crate::engine::swarm_dir_backup::backup_path;
 
 /// The downtime measurements of each host, by node id.
-pub type Measurements = BTreeMap<String, HostMeasurements>;
+pub type Measurements = BTreeMap<NodeId, HostMeasurements>;
 
 /// The plan with its steps, up to the step in which the node `until` moves.
 pub fn plan(
@@ -111,7 +111,12 @@ pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>
 
 /// Estimates a group's downtime. It depends on the group's own containers, and on all containers of the
 /// `hosts` that migrate in the same step.
-fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: &Measurements) -> Downtime {
+fn estimate_pause(
+    sides: &MigrationState,
+    hosts: &BTreeSet<NodeId>,
+    group: &Group,
+    measured: &Measurements,
+) -> Downtime {
     let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
     let mut all = HostMeasurements::default();
     for (id, host) in measured {
@@ -135,7 +140,9 @@ fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: 
 }
 
 pub fn phase(record: &MigrationRecord) -> String {
-    let names = |ids: &Ids| Vec::from_iter(record.hosts_by_id(ids).map(|host| host.name.as_str())).join(", ");
+    let names = |ids: &BTreeSet<NodeId>| {
+        Vec::from_iter(record.hosts_by_id(ids).map(|host| host.name.as_str())).join(", ")
+    };
     let count = format!(
         "{} of {} hosts have moved to Skep.",
         record.moved.len(),
@@ -179,7 +186,7 @@ pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &Cl
     };
     let docker = &observed.docker.backup.state;
     let skep = &observed.skep;
-    let is_in = |state: &ClusterState, id: &String| state.services.contains_key(id);
+    let is_in = |state: &ClusterState, id: &ServiceId| state.services.contains_key(id);
     let is_shared = |group: &Group| {
         group
             .services
@@ -195,11 +202,11 @@ pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &Cl
         let between = services
             .iter()
             .filter(|id| !is_in(docker, id) && !is_in(skep, id));
-        let name = |id: &String| {
+        let name = |id: &ServiceId| {
             sealed
                 .services
                 .get(id)
-                .map_or(id.clone(), |service| service.spec.name.clone())
+                .map_or(id.to_string(), |service| service.spec.name.clone())
         };
         missing
             .extend(between.map(|id| format!("{}: in neither swarm until the step is finished", name(id))));

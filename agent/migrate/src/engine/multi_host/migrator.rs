@@ -14,14 +14,14 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_host::say;
-use skep_model::{Node, NodeSpec};
+use skep_model::{Node, NodeId, NodeSpec};
 use skep_network::core::port_forwarding::table::ForwardingTable;
 use skep_orchestrator::snapshot;
 use skep_orchestrator::state::{ClusterState, is_job};
 use tokio::time::sleep;
 
 use super::connection::HostConnection;
-use super::progress_record::{Host, Ids, MigrationRecord, Phase};
+use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Method, Swarm};
 use crate::core::firewall::{self, HostRules};
 use crate::core::inventory::{Inventory, is_anonymous};
@@ -46,7 +46,7 @@ pub struct Migrator {
     pub swarm_dir: PathBuf,
     pub record: MigrationRecord,
     pub reader: SwarmReader,
-    connections: BTreeMap<String, HostConnection>,
+    connections: BTreeMap<NodeId, HostConnection>,
     /// The port forwarding table that all hosts have.
     table: Option<ForwardingTable>,
     warnings: BTreeSet<String>,
@@ -55,7 +55,7 @@ pub struct Migrator {
 /// The state of all hosts and of both swarms, as read in one round.
 pub struct ObservedState {
     /// The status of each host, by node id.
-    pub statuses: BTreeMap<String, HostStatus>,
+    pub statuses: BTreeMap<NodeId, HostStatus>,
     pub old: OldSwarm,
     /// The old swarm's objects, as Skep would store them.
     pub docker: Translation,
@@ -65,11 +65,11 @@ pub struct ObservedState {
 
 impl ObservedState {
     /// The node id of a working manager of Skep's swarm.
-    pub fn manager(&self) -> Option<&String> {
+    pub fn manager(&self) -> Option<&NodeId> {
         manager(&self.statuses)
     }
 
-    pub fn hosts_in(&self, swarm: Swarm) -> Ids {
+    pub fn hosts_in(&self, swarm: Swarm) -> BTreeSet<NodeId> {
         let hosts = self
             .statuses
             .iter()
@@ -95,7 +95,7 @@ impl ObservedState {
     }
 }
 
-fn manager(facts: &BTreeMap<String, HostStatus>) -> Option<&String> {
+fn manager(facts: &BTreeMap<NodeId, HostStatus>) -> Option<&NodeId> {
     let found = facts
         .iter()
         .find(|(_, facts)| facts.is_active_in(Swarm::Skep) && facts.is_manager);
@@ -124,7 +124,7 @@ impl Migrator {
         })
     }
 
-    pub fn connection(&self, id: &str) -> &HostConnection {
+    pub fn connection(&self, id: &NodeId) -> &HostConnection {
         &self.connections[id]
     }
 
@@ -150,7 +150,7 @@ impl Migrator {
     pub async fn inventories(
         &self,
         request: impl Fn(&Host) -> HostRequest,
-    ) -> anyhow::Result<BTreeMap<String, Inventory>> {
+    ) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
         let all: Vec<Inventory> = self.call_all(&self.record.hosts, request).await?;
         Ok(self
             .record
@@ -163,13 +163,13 @@ impl Migrator {
 
     /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the
     /// protection, because a service stops on all hosts at once.
-    pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
+    pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
         let images = service_images(state);
         self.inventories(|_| HostRequest::Hold(images.clone())).await
     }
 
     /// Records which host has which named volumes, for later translations.
-    pub fn set_volumes(&mut self, inventories: BTreeMap<String, Inventory>) {
+    pub fn set_volumes(&mut self, inventories: BTreeMap<NodeId, Inventory>) {
         let mut choices = self.record.inputs.clone();
         for (id, mut inventory) in inventories {
             inventory.local_volumes.retain(|volume| !is_anonymous(volume));
@@ -184,7 +184,7 @@ impl Migrator {
             .map(drop)
     }
 
-    pub async fn fetch_statuses(&self) -> anyhow::Result<BTreeMap<String, HostStatus>> {
+    pub async fn fetch_statuses(&self) -> anyhow::Result<BTreeMap<NodeId, HostStatus>> {
         let all: Vec<HostStatus> = self.call_all(&self.record.hosts, |_| HostRequest::Status).await?;
         for (host, facts) in self.record.hosts.iter().zip(&all) {
             ensure!(
@@ -358,8 +358,8 @@ impl Migrator {
     /// it is.
     pub async fn update_node(
         &self,
-        (swarm, manager): (Swarm, &str),
-        id: &str,
+        (swarm, manager): (Swarm, &NodeId),
+        id: &NodeId,
         change: impl Fn(&mut NodeSpec),
     ) -> anyhow::Result<()> {
         let connection = self.connection(manager);

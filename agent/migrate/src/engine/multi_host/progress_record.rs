@@ -10,20 +10,18 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use skep_common::disk;
-use skep_model::{NodeSpec, Role};
+use skep_model::{NodeId, NodeSpec, Role, ServiceId};
 
 use crate::core::baseline::Baseline;
 use crate::core::serving_swarm::ServiceNodes;
 use crate::engine::progress::Counts;
 use crate::engine::shared_steps::TranslationInputs;
 
-pub type Ids = BTreeSet<String>;
-
 #[derive(Serialize, Deserialize)]
 pub struct MigrationRecord {
     pub hosts: Vec<Host>,
     /// The node id of this host.
-    pub local_id: String,
+    pub local_id: NodeId,
     /// The command that reaches another host.
     pub ssh: String,
     pub inputs: TranslationInputs,
@@ -34,14 +32,14 @@ pub struct MigrationRecord {
     /// Where the services have run in Docker Swarm during the migration.
     pub service_nodes: ServiceNodes,
     /// The nodes whose steps are done.
-    pub moved: Ids,
+    pub moved: BTreeSet<NodeId>,
     pub phase: Phase,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Host {
     /// The node's id in both swarms.
-    pub id: String,
+    pub id: NodeId,
     pub name: String,
     pub address: IpAddr,
     /// The node's role and availability before the migration. The migration changes both in the old swarm.
@@ -60,8 +58,8 @@ pub enum Phase {
     BetweenSteps,
     /// These nodes and services (ids) are switching swarms. `SealedState` holds the services.
     Switching {
-        hosts: Ids,
-        services: Ids,
+        hosts: BTreeSet<NodeId>,
+        services: BTreeSet<ServiceId>,
     },
     Done,
     /// The migration is being undone, and `SealedState` holds Skep's state. If the migration was not
@@ -102,15 +100,15 @@ impl MigrationRecord {
         local.context("this host is no node of its swarm")
     }
 
-    pub fn hosts_by_id<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Host> {
+    pub fn hosts_by_id<'a>(&'a self, ids: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a Host> {
         self.hosts.iter().filter(|host| ids.contains(&host.id))
     }
 
     /// The nodes that are switching swarms.
-    pub fn switching(&self) -> Ids {
+    pub fn switching(&self) -> BTreeSet<NodeId> {
         match &self.phase {
             Phase::Switching { hosts, .. } => hosts.clone(),
-            _ => Ids::new(),
+            _ => BTreeSet::new(),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skep_model::{NodeId, ServiceId};
 use skep_network::core::port_forwarding::table::ForwardingTable;
 
 /// Marks a line that holds a response. All other lines are for the user.
@@ -64,7 +65,7 @@ pub enum HostRequest {
     /// Creates Skep's swarm from an encoded state, as the node `node_id`.
     CreateSwarm {
         state: String,
-        node_id: String,
+        node_id: NodeId,
         address: IpAddr,
     },
     Join {
@@ -95,12 +96,12 @@ pub struct HostStatus {
     pub swarm: Option<Swarm>,
     /// The node's state if it does not work, such as `pending` or `locked`. Otherwise empty.
     pub error_state: String,
-    pub node_id: String,
+    pub node_id: NodeId,
     pub is_manager: bool,
     /// The host is in Docker Swarm, and would start as a manager of that swarm.
     pub has_manager_certificate: bool,
     /// The ids of the services that have a running container on the host.
-    pub running: BTreeSet<String>,
+    pub running: BTreeSet<ServiceId>,
 }
 
 impl HostStatus {

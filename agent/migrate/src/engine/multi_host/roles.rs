@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_model::{Role, StringEnum};
+use skep_model::{NodeId, Role, StringEnum};
 use tokio::time::Instant;
 
 use super::migrator::{Migrator, SWARM_TIMEOUT};
@@ -63,7 +63,7 @@ impl Migrator {
         let facts = self.fetch_statuses().await?;
         let local = self.record.local_host()?;
         let may_vote =
-            |(id, facts): &(&String, &HostStatus)| **id != local.id && facts.has_manager_certificate;
+            |(id, facts): &(&NodeId, &HostStatus)| **id != local.id && facts.has_manager_certificate;
         ensure!(
             facts.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no quorum: see `journalctl --unit docker` on its managers"

@@ -21,6 +21,7 @@ use skep_host::docker_socket::{engine_socket, is_taken};
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
 use skep_manager::Clock;
+use skep_model::ServiceId;
 use skep_model::restore::AddressOptions;
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::snapshot;
@@ -175,10 +176,10 @@ async fn host_status(swarm_dir: &Path) -> anyhow::Result<HostStatus> {
                 .trim()
                 .to_string(),
         },
-        node_id: info["NodeID"].as_str().unwrap_or_default().to_string(),
+        node_id: info["NodeID"].as_str().unwrap_or_default().into(),
         is_manager: info["ControlAvailable"] == true,
         has_manager_certificate: swarm == Swarm::Docker && has_manager_certificate(swarm_dir)?,
-        running: services.map(String::from).collect(),
+        running: services.map(ServiceId::from).collect(),
     })
 }
 

@@ -5,20 +5,22 @@
 //! removed from Docker Swarm. Skep imports it only after every host has reported that none of the service's
 //! containers is running.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_model::{Availability, Command, NodeState, Role, TaskState};
+use skep_model::{Availability, Command, NodeId, NodeState, Role, ServiceId, TaskState};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, is_job};
 use skep_orchestrator::{snapshot, unmigrated_nodes};
 use tokio::time::sleep;
 
 use super::migrator::{Migrator, ObservedState, REQUEST_DRAIN_DELAY, SWARM_TIMEOUT, TASK_TIMEOUT};
-use super::progress_record::{Host, Ids, MigrationRecord, Phase};
+use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Swarm};
 use crate::core::import::{ImportScope, copy_services, import, name_collisions, without_services};
 use crate::core::service_requirements::in_both_swarms;
@@ -32,7 +34,11 @@ use crate::engine::retry::retry;
 impl Migrator {
     /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one
     /// of them meanwhile, all stay in both swarms, and this step is repeated.
-    pub async fn overlap(&mut self, observed: &ObservedState, services: &Ids) -> anyhow::Result<()> {
+    pub async fn overlap(
+        &mut self,
+        observed: &ObservedState,
+        services: &BTreeSet<ServiceId>,
+    ) -> anyhow::Result<()> {
         say!("  starting them in Skep");
         self.import(
             observed,
@@ -50,7 +56,7 @@ impl Migrator {
         let observed = self.wait_until(SWARM_TIMEOUT, missing).await.context(stays)?;
         let docker = &observed.docker.backup.state.services;
         let skep = &observed.skep.services;
-        let is_changed = |id: &String| {
+        let is_changed = |id: &ServiceId| {
             docker
                 .get(id)
                 .is_some_and(|old| skep.get(id).is_none_or(|new| new.spec != old.spec))
@@ -67,8 +73,8 @@ impl Migrator {
     pub fn begin_switch(
         &mut self,
         observed: &ObservedState,
-        hosts: Ids,
-        services: Ids,
+        hosts: BTreeSet<NodeId>,
+        services: BTreeSet<ServiceId>,
     ) -> anyhow::Result<()> {
         // In the first step, the host chosen here creates Skep's swarm.
         let founder = self
@@ -83,7 +89,11 @@ impl Migrator {
         self.enter_phase(Phase::Switching { hosts, services })
     }
 
-    pub async fn switch(&mut self, hosts: Ids, mut services: Ids) -> anyhow::Result<()> {
+    pub async fn switch(
+        &mut self,
+        hosts: BTreeSet<NodeId>,
+        mut services: BTreeSet<ServiceId>,
+    ) -> anyhow::Result<()> {
         let sealed_state = SealedState::beside(&self.swarm_dir);
         let mut backup = sealed_state
             .load()?
@@ -115,7 +125,7 @@ impl Migrator {
         let missing = services
             .iter()
             .filter(|id| !observed.skep.services.contains_key(*id));
-        let (missing, is_last): (Ids, bool) =
+        let (missing, is_last): (BTreeSet<ServiceId>, bool) =
             (missing.cloned().collect(), hosts.contains(&self.record.local_id));
         let duplicates = name_collisions(&observed.docker.backup.state, &backup.state);
         let is_due = |name: &&String| {
@@ -157,13 +167,13 @@ impl Migrator {
             .services
             .values()
             .filter(|service| !duplicates.contains(&service.spec.name));
-        let remaining: Ids = remaining.map(|service| service.id.clone()).collect();
+        let remaining: BTreeSet<ServiceId> = remaining.map(|service| service.id.clone()).collect();
         self.import(&observed, old, &remaining, ImportScope::All).await
     }
 
     /// Demotes the managers among `hosts` before they leave Docker Swarm, so that the remaining managers keep
     /// their majority.
-    async fn demote(&self, observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
+    async fn demote(&self, observed: &ObservedState, hosts: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let votes = |host: &&Host| {
             let facts = &observed.statuses[&host.id];
             facts.swarm == Some(Swarm::Docker)
@@ -181,8 +191,8 @@ impl Migrator {
     async fn drain_hosts(
         &mut self,
         observed: &ObservedState,
-        hosts: &Ids,
-        services: &Ids,
+        hosts: &BTreeSet<NodeId>,
+        services: &BTreeSet<ServiceId>,
     ) -> anyhow::Result<()> {
         let local_id = self.record.local_id.clone();
         let in_docker = observed.hosts_in(Swarm::Docker);
@@ -190,7 +200,7 @@ impl Migrator {
         if !in_docker.contains(&local_id) {
             return Ok(());
         }
-        let docker = (Swarm::Docker, local_id.as_str());
+        let docker = (Swarm::Docker, &local_id);
         let hosts = hosts & &in_docker;
         say!("  stopping the tasks in Docker Swarm");
         Self::remove_from_docker(&observed.old, services).await?;
@@ -200,7 +210,7 @@ impl Migrator {
         }
         let still_runs = |observed: &ObservedState, record: &MigrationRecord| {
             let is_busy = |host: &&Host| {
-                let must_stop = |service: &String| {
+                let must_stop = |service: &ServiceId| {
                     !service.is_empty() && (hosts.contains(&host.id) || services.contains(service))
                 };
                 let tasks = observed.old.tasks.iter().filter(|task| task.node_id == host.id);
@@ -217,9 +227,9 @@ impl Migrator {
 
     /// Removes the services from Docker Swarm. Finished jobs are kept, because Docker would run a job again
     /// if an undo recreated it.
-    async fn remove_from_docker(old: &OldSwarm, services: &Ids) -> anyhow::Result<()> {
+    async fn remove_from_docker(old: &OldSwarm, services: &BTreeSet<ServiceId>) -> anyhow::Result<()> {
         let socket = engine_socket(None);
-        let is_finished = |id: &String| {
+        let is_finished = |id: &ServiceId| {
             let mut tasks = old
                 .tasks
                 .iter()
@@ -235,7 +245,7 @@ impl Migrator {
     }
 
     /// The first host creates Skep's swarm, and the others join it under their old node ids.
-    async fn join(&mut self, backup: &Backup, hosts: &Ids) -> anyhow::Result<()> {
+    async fn join(&mut self, backup: &Backup, hosts: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let mut hosts: Vec<Host> = self.record.hosts_by_id(hosts).cloned().collect();
         hosts.sort_by_key(|host| host.id != backup.node_id);
         for host in &hosts {
@@ -280,7 +290,7 @@ impl Migrator {
         };
         // The node's labels may have changed since the first step.
         if let Some(old) = node_named(&observed.old, &host.id) {
-            let skep = (Swarm::Skep, manager.as_str());
+            let skep = (Swarm::Skep, manager);
             self.update_node(skep, &host.id, |spec| spec.labels.clone_from(&old.spec.labels))
                 .await?;
         }
@@ -309,7 +319,7 @@ impl Migrator {
         let Some(manager) = old.first() else { return Ok(()) };
         for host in interim {
             say!("  making {} a worker again", host.name);
-            self.update_node((Swarm::Skep, manager.id.as_str()), &host.id, |spec| {
+            self.update_node((Swarm::Skep, &manager.id), &host.id, |spec| {
                 spec.role = Role::Worker.into()
             })
             .await?;
@@ -327,7 +337,7 @@ impl Migrator {
         &self,
         observed: &ObservedState,
         from: &ClusterState,
-        services: &Ids,
+        services: &BTreeSet<ServiceId>,
         scope: ImportScope,
     ) -> anyhow::Result<()> {
         let import = import(from, &observed.skep, services, scope)?;
@@ -352,9 +362,13 @@ impl Migrator {
 }
 
 /// Fails if Skep would refuse the services.
-fn check_import(from: &ClusterState, skep: &ClusterState, services: &Ids) -> anyhow::Result<()> {
+fn check_import(
+    from: &ClusterState,
+    skep: &ClusterState,
+    services: &BTreeSet<ServiceId>,
+) -> anyhow::Result<()> {
     let missing = services.iter().filter(|id| !skep.services.contains_key(*id));
-    let missing: Ids = missing.cloned().collect();
+    let missing: BTreeSet<ServiceId> = missing.cloned().collect();
     match skep.cluster {
         Some(_) => import(from, skep, &missing, ImportScope::Needed)?,
         None => import(from, &without_services(from), &missing, ImportScope::Needed)?,
@@ -366,7 +380,7 @@ fn check_import(from: &ClusterState, skep: &ClusterState, services: &Ids) -> any
 pub fn first_not_running(
     observed: &ObservedState,
     record: &MigrationRecord,
-    services: &Ids,
+    services: &BTreeSet<ServiceId>,
 ) -> Option<String> {
     services
         .iter()

@@ -13,12 +13,12 @@ use skep_client::prompt::confirm;
 use skep_common::disk;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_model::{Availability, NodeSpec, NodeState, Role, TaskState};
+use skep_model::{Availability, NodeId, NodeSpec, NodeState, Role, ServiceId, TaskState};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
-use super::progress_record::{Host, Ids, MigrationRecord, Phase};
+use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, Method, Swarm};
 use crate::core::import::copy_services;
 use crate::core::serving_swarm::not_running_after_undo;
@@ -119,7 +119,7 @@ impl Migrator {
     /// (`None` for all), and the steps.
     async fn plan_undo(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
         let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
-        let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
+        let is_known = |id: &NodeId| self.record.hosts.iter().any(|host| host.id == *id);
         if let Some(node) = observed.skep.nodes.values().find(|node| !is_known(&node.id)) {
             bail!(
                 "the node {} joined after the migration started, and has no way back: remove it from Skep's swarm first",
@@ -144,7 +144,7 @@ impl Migrator {
             let missing = services
                 .iter()
                 .filter(|id| !backup.state.services.contains_key(*id));
-            let missing: Ids = missing.cloned().collect();
+            let missing: BTreeSet<ServiceId> = missing.cloned().collect();
             copy_services(&mut backup.state, &sealed.state, &missing);
             // Keep the saved node id. If the power fails before the record says `Undoing`, the interrupted
             // migration step must be able to resume from the new saved state.
@@ -202,10 +202,10 @@ impl Migrator {
             return Ok(());
         }
         say!("  stopping the tasks in Skep");
-        let hosts: Ids = in_skep.map(|(id, _)| id.clone()).collect();
+        let hosts: BTreeSet<NodeId> = in_skep.map(|(id, _)| id.clone()).collect();
         for availability in [Availability::Pause, Availability::Drain] {
             for id in &hosts {
-                let skep = (Swarm::Skep, manager.as_str());
+                let skep = (Swarm::Skep, manager);
                 self.update_node(skep, id, |spec| {
                     spec.availability = spec.availability.max(availability.into())
                 })
@@ -291,7 +291,7 @@ impl Migrator {
         }
         for host in &self.record.hosts {
             let restore = |spec: &mut NodeSpec| spec.availability = host.spec.availability;
-            self.update_node((Swarm::Docker, local_id.as_str()), &host.id, restore)
+            self.update_node((Swarm::Docker, &local_id), &host.id, restore)
                 .await?;
         }
         Ok(())
@@ -326,6 +326,6 @@ pub fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) ->
             && task.status.state() < TaskState::Running
     };
     let task = observed.old.tasks.iter().find(is_starting)?;
-    let title = observed.old.titles.get(&task.service_id)?;
+    let title = observed.old.titles.get(task.service_id.as_str())?;
     Some(format!("a task of the {title} is starting in Docker Swarm"))
 }

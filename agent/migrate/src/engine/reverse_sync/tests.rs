@@ -55,7 +55,7 @@ async fn written(steps: Vec<Step>, script: &[Exchange]) -> anyhow::Result<()> {
 
 fn node_step() -> Step {
     Step::UpdateNode {
-        id: "n".to_string(),
+        id: "n".into(),
         name: "host".to_string(),
         spec: NodeSpec::default(),
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_host::core::prometheus::{Label, TextEncoder};
 use skep_manager::LogStats;
-use skep_model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
+use skep_model::{Availability, Node, NodeState, Service, ServiceId, ServiceMode, TaskId, TaskState};
 use skep_orchestrator::health::{self, HealthIssue};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
@@ -41,9 +41,9 @@ impl ManagerMetrics {
 /// each slot.
 #[derive(Debug, Default)]
 pub struct TaskFailures {
-    seen: BTreeSet<String>,
+    seen: BTreeSet<TaskId>,
     /// The number of failed tasks, by service id.
-    counts: BTreeMap<String, u64>,
+    counts: BTreeMap<ServiceId, u64>,
     is_initialized: bool,
 }
 

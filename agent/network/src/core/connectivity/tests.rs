@@ -17,7 +17,7 @@ fn address(index: u32) -> IpAddr {
 fn items(count: u32) -> Assignments {
     let peers = (1..=count).map(|index| {
         Assignments::single(PeerAssignment {
-            node_id: format!("id{index}"),
+            node_id: format!("id{index}").into(),
             index,
             underlay: address(index).to_string(),
             hostname: format!("host{index}"),
@@ -28,7 +28,7 @@ fn items(count: u32) -> Assignments {
     });
     let swarm = SwarmAssignment {
         manager_ids: vec![ManagerId {
-            node_id: "id1".to_string(),
+            node_id: "id1".into(),
             raft_id: 1,
         }],
         ..SwarmAssignment::default()

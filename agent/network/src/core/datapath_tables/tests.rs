@@ -15,7 +15,7 @@ const SELF: u32 = 1;
 
 fn network() -> Assignments {
     Assignments::single(NetworkAssignment {
-        network_id: "net".to_string(),
+        network_id: "net".into(),
         name: "app".to_string(),
         vni: 4097,
         ipam: vec![IpamConfig {
@@ -29,7 +29,7 @@ fn network() -> Assignments {
 
 fn peer(index: u32) -> Assignments {
     Assignments::single(PeerAssignment {
-        node_id: format!("node{index}"),
+        node_id: format!("node{index}").into(),
         index,
         underlay: format!("192.0.2.{index}"),
         ready: true,
@@ -39,8 +39,8 @@ fn peer(index: u32) -> Assignments {
 
 fn service() -> Assignments {
     Assignments::single(ServiceAssignment {
-        service_id: "web".to_string(),
-        network_id: "net".to_string(),
+        service_id: "web".into(),
+        network_id: "net".into(),
         name: "web".to_string(),
         vips: vec![address(2).into()],
         ..Default::default()
@@ -50,8 +50,8 @@ fn service() -> Assignments {
 fn endpoint(host: u8, node: u32, draining: bool) -> Assignments {
     Assignments::single(EndpointAssignment {
         id: format!("task{host}"),
-        network_id: "net".to_string(),
-        service_id: "web".to_string(),
+        network_id: "net".into(),
+        service_id: "web".into(),
         addresses: vec![address(host).into()],
         node_index: node,
         draining,
@@ -61,13 +61,13 @@ fn endpoint(host: u8, node: u32, draining: bool) -> Assignments {
 
 fn published(port: u32) -> Assignments {
     let task = |id: &str, node| ModelTask {
-        task_id: id.to_string(),
+        task_id: id.into(),
         addresses: vec!["10.255.0.3".parse().unwrap()],
         node_index: node,
         draining: node == 3,
     };
     Assignments::single(PublishedServiceAssignment {
-        service_id: "web".to_string(),
+        service_id: "web".into(),
         service_name: "web".to_string(),
         ports: vec![PortConfig {
             published_port: port,
@@ -89,7 +89,7 @@ fn published(port: u32) -> Assignments {
 fn local(host: u8, ifindex: u32) -> ConnectedEndpoint {
     ConnectedEndpoint {
         alias_index: None,
-        network_id: "net".to_string(),
+        network_id: "net".into(),
         vni: 4097,
         address: [10, 0, 1, host].into(),
         address_v6: None,

@@ -13,7 +13,7 @@ fn network(id: &str) -> Assignments {
     let ingress = id == "ingress";
     let network_id = id.to_string();
     Assignments::single(NetworkAssignment {
-        network_id,
+        network_id: network_id.into(),
         name: format!("{id}-name"),
         internal,
         ingress,

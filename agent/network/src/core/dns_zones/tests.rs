@@ -10,7 +10,7 @@ const SILENT: u32 = 4;
 
 fn node(index: u32, ready: bool) -> Assignments {
     Assignments::single(PeerAssignment {
-        node_id: format!("n{index}"),
+        node_id: format!("n{index}").into(),
         index,
         underlay: format!("192.0.2.{index}"),
         ready,
@@ -36,13 +36,13 @@ fn items() -> Assignments {
         name: ZONE.to_string(),
     });
     items.put(ServiceDnsAssignment {
-        service_id: "web".to_string(),
+        service_id: "web".into(),
         names: vec!["shop_web".to_string(), "web.shop".to_string()],
         nodes: vec![1],
         ..ServiceDnsAssignment::default()
     });
     items.put(PublishedServiceAssignment {
-        service_id: "web".to_string(),
+        service_id: "web".into(),
         ports: vec![port(80, 8080, PublishMode::Ingress)],
         tasks: vec![PublishedTask {
             node_index: 1,
@@ -150,14 +150,14 @@ fn router_hosts_resolve_to_gateway() {
     let mut items = items();
     items.extend([ingress("a", "192.0.2.101/24", true)]);
     items.put(ServiceDnsAssignment {
-        service_id: "gate".to_string(),
+        service_id: "gate".into(),
         names: vec!["gate".to_string()],
         nodes: vec![2],
         is_gateway: true,
         ..ServiceDnsAssignment::default()
     });
     items.put(PublishedServiceAssignment {
-        service_id: "gate".to_string(),
+        service_id: "gate".into(),
         ports: vec![port(80, 80, PublishMode::Ingress)],
         floating_ip: Some("192.0.2.101/24".parse().unwrap()),
         ..PublishedServiceAssignment::default()

@@ -41,12 +41,12 @@ fn join(network: &str, endpoint: &str, sandbox: &str) -> driver_protocol::Join {
 /// Returns a task that has one address on each of two networks, and an attachment for a standalone container.
 fn items() -> Assignments {
     let on = |network: &str, address: &str| NetworkAttachment {
-        network_id: network.to_string(),
+        network_id: network.into(),
         addresses: vec![address.parse().unwrap()],
         aliases: Vec::new(),
     };
     let task = TaskAssignment {
-        id: "t1".to_string(),
+        id: "t1".into(),
         networks: vec![on("swarm-n1", "10.0.1.3/24"), on("swarm-n2", "10.0.1.4/24")],
         ..Default::default()
     };
@@ -171,7 +171,7 @@ fn subnets_of_a_network_are_neighbours() {
     records.create_network(&request).unwrap();
     let task = TaskAssignment {
         networks: vec![NetworkAttachment {
-            network_id: "swarm-n1".to_string(),
+            network_id: "swarm-n1".into(),
             addresses: vec!["10.0.7.3/24".parse().unwrap()],
             aliases: Vec::new(),
         }],
@@ -199,14 +199,14 @@ fn each_ipv6_endpoint_gets_a_default_route() {
         }]);
         records.create_network(&request).unwrap();
         items.put(NetworkAssignment {
-            network_id: format!("swarm-{id}"),
+            network_id: format!("swarm-{id}").into(),
             ingress,
             ..Default::default()
         });
         items.put(TaskAssignment {
-            id: id.to_string(),
+            id: id.into(),
             networks: vec![NetworkAttachment {
-                network_id: format!("swarm-{id}"),
+                network_id: format!("swarm-{id}").into(),
                 addresses: ["10.0.1.3/24", "fd00:1::3/64"]
                     .map(|text| text.parse().unwrap())
                     .into(),

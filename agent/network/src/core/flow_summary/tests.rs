@@ -15,12 +15,12 @@ fn address(text: &str) -> Address {
 fn items() -> Assignments {
     let mut items = Assignments::single(SwarmAssignment {
         self_index: 1,
-        self_node_id: "node1".to_string(),
+        self_node_id: "node1".into(),
         ..SwarmAssignment::default()
     });
     for (index, name) in [(1, "n1"), (2, "n2")] {
         items.put(PeerAssignment {
-            node_id: format!("node{index}"),
+            node_id: format!("node{index}").into(),
             index,
             hostname: name.to_string(),
             underlay: format!("192.0.2.{index}"),
@@ -33,7 +33,7 @@ fn items() -> Assignments {
         ("mesh", "ingress", 4096, true),
     ] {
         items.put(NetworkAssignment {
-            network_id: network_id.to_string(),
+            network_id: network_id.into(),
             name: name.to_string(),
             vni,
             ingress,
@@ -41,8 +41,8 @@ fn items() -> Assignments {
         });
     }
     items.put(ServiceAssignment {
-        service_id: "s".to_string(),
-        network_id: "net".to_string(),
+        service_id: "s".into(),
+        network_id: "net".into(),
         name: "db".to_string(),
         vips: vec![address("10.0.1.2/24")],
         ..ServiceAssignment::default()
@@ -54,8 +54,8 @@ fn items() -> Assignments {
         items.put(EndpointAssignment {
             sources: Vec::new(),
             id: id.to_string(),
-            network_id: "net".to_string(),
-            service_id: service_id.to_string(),
+            network_id: "net".into(),
+            service_id: service_id.into(),
             addresses: vec![address(address_of)],
             node_index: 2,
             names: vec![name.to_string()],
@@ -64,7 +64,7 @@ fn items() -> Assignments {
         });
     }
     items.put(PublishedServiceAssignment {
-        service_id: "w".to_string(),
+        service_id: "w".into(),
         service_name: "web".to_string(),
         ports: vec![PortConfig {
             target_port: 80,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::{Assignments, TaskState, TaskStatus};
+use skep_model::{Assignments, TaskId, TaskState, TaskStatus};
 
 use crate::core::datapath_tables::task_hash;
 
@@ -12,7 +12,7 @@ use crate::core::datapath_tables::task_hash;
 /// receiving the packets of their connections until they are removed.
 pub fn ended_task_hashes(
     assignments: &Assignments,
-    statuses: &BTreeMap<String, TaskStatus>,
+    statuses: &BTreeMap<TaskId, TaskStatus>,
     is_shutting_down: bool,
 ) -> BTreeSet<u64> {
     let running = TaskState::Running as i32;
@@ -31,7 +31,7 @@ mod tests {
 
     fn task(id: &str, desired: TaskState) -> Assignments {
         Assignments::single(TaskAssignment {
-            id: id.to_string(),
+            id: id.into(),
             desired_state: desired as i32,
             ..TaskAssignment::default()
         })
@@ -59,7 +59,7 @@ mod tests {
                 unhealthy: id == "unhealthy",
                 ..TaskStatus::default()
             };
-            (id.to_string(), status)
+            (id.into(), status)
         });
         let statuses = BTreeMap::from(statuses);
         assert_eq!(

@@ -93,7 +93,7 @@ mod tests {
     fn items() -> Assignments {
         let peer = |index: u32| {
             Assignments::single(PeerAssignment {
-                node_id: format!("id{index}"),
+                node_id: format!("id{index}").into(),
                 index,
                 hostname: format!("host{index}"),
                 ..PeerAssignment::default()

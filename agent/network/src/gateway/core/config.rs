@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_gateway::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
-use skep_model::{Assignments, HostNetworkBackends, HostResolution, v4, v6};
+use skep_model::{Assignments, HostNetworkBackends, HostResolution, NetworkId, ServiceId, v4, v6};
 use skep_orchestrator::gateway::no_network_error;
 
 use crate::core::driver_records::ConnectedEndpoint;
@@ -22,7 +22,7 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
     };
     let services = assignments.exposed.values().map(|service| {
         let id = service.service_id.as_str();
-        let network = service.network_id.as_str();
+        let network = &service.network_id;
         let (tasks, error) = match &service.on_host {
             Some(on_host) => (host_backends(on_host), on_host.error.clone()),
             None => (
@@ -31,7 +31,7 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
             ),
         };
         ExposedService {
-            id: service.service_id.clone(),
+            id: service.service_id.to_string(),
             name: service.name.clone(),
             stack: service.stack.clone(),
             labels: service.labels.clone(),
@@ -76,22 +76,22 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
 /// What the gateway of this node can reach.
 struct Reachability<'a> {
     assignments: &'a Assignments,
-    connected_networks: BTreeSet<&'a str>,
+    connected_networks: BTreeSet<&'a NetworkId>,
     endpoints: BTreeMap<(&'a str, &'a str), Vec<Backend>>,
 }
 
 impl Reachability<'_> {
-    fn tasks(&self, id: &str, network: &str) -> Vec<Backend> {
+    fn tasks(&self, id: &str, network: &NetworkId) -> Vec<Backend> {
         self.endpoints.get(&(id, network)).cloned().unwrap_or_default()
     }
 
-    fn vip(&self, id: &str, network: &str) -> Option<IpAddr> {
+    fn vip(&self, id: &str, network: &NetworkId) -> Option<IpAddr> {
         let service = self.assignments.services.get(&format!("{network}/{id}"))?;
         v4(&service.vips).map(Into::into)
     }
 
     /// Why the gateway cannot reach a service on this network. Empty if it can.
-    fn unreachable_reason(&self, name: &str, network: &str) -> String {
+    fn unreachable_reason(&self, name: &str, network: &NetworkId) -> String {
         if self.connected_networks.contains(network) {
             return String::new();
         }
@@ -112,7 +112,7 @@ impl Reachability<'_> {
     }
 
     fn host(&self, host: &HostResolution) -> Host {
-        let network = host.network_id.as_str();
+        let network = &host.network_id;
         let addresses = host.ids.iter().flat_map(|id| match self.vip(id, network) {
             Some(vip) => vec![vip],
             None => self.tasks(id, network).iter().map(|task| task.address).collect(),
@@ -136,9 +136,9 @@ impl Reachability<'_> {
 /// Networks that a container of the gateway is on.
 fn connected_networks<'a>(
     assignments: &'a Assignments,
-    gateway: &str,
+    gateway: &ServiceId,
     locals: &'a BTreeMap<String, ConnectedEndpoint>,
-) -> BTreeSet<&'a str> {
+) -> BTreeSet<&'a NetworkId> {
     let locals = locals.values();
     let locals: BTreeSet<_> = locals
         .map(|local| (local.network_id.as_str(), Some(local.address)))
@@ -150,7 +150,7 @@ fn connected_networks<'a>(
     tasks
         .flat_map(|task| &task.networks)
         .filter(|network| locals.contains(&(network.network_id.as_str(), v4(&network.addresses))))
-        .map(|network| network.network_id.as_str())
+        .map(|network| &network.network_id)
         .collect()
 }
 
@@ -182,7 +182,7 @@ fn endpoints(assignments: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> 
 
 fn host_backends(on_host: &HostNetworkBackends) -> Vec<Backend> {
     let tasks = on_host.tasks.iter().map(|task| Backend {
-        task_id: task.task_id.clone(),
+        task_id: task.task_id.to_string(),
         address: task.address.ip(),
     });
     tasks.collect()

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_model::{
-    Annotations, Assignments, ContainerSpec, EndedTaskAssignment, NetworkAttachment, PortConfig, TaskSpec,
+    Annotations, Assignments, ContainerSpec, EndedTaskAssignment, NetworkAttachment, NetworkId, PortConfig,
+    TaskId, TaskSpec,
 };
 
 use super::*;
 
 fn task(id: &str, desired: TaskState) -> TaskAssignment {
     TaskAssignment {
-        id: id.to_string(),
+        id: id.into(),
         service: Annotations {
             name: "web".into(),
             ..Annotations::default()
@@ -43,7 +44,7 @@ fn with_history(mut desired: DesiredState, ids: &[&str]) -> DesiredState {
     let items = Arc::make_mut(&mut desired.assignments);
     for id in ids {
         items.put(EndedTaskAssignment {
-            task_id: (*id).to_string(),
+            task_id: (*id).into(),
         });
     }
     desired
@@ -60,7 +61,7 @@ struct Engine {
     /// How long the clients of a withdrawn task take to leave.
     connected: Millis,
     /// The current networks of each task.
-    networks: BTreeMap<String, BTreeSet<String>>,
+    networks: BTreeMap<TaskId, BTreeSet<NetworkId>>,
 }
 
 impl Engine {
@@ -75,7 +76,7 @@ impl Engine {
             }
             Action::Create { task_id } => {
                 assert!(
-                    !containers.values().any(|c| &c.task_id == task_id),
+                    !containers.values().any(|c| c.task_id == *task_id),
                     "name conflict"
                 );
                 self.created_count += 1;
@@ -100,7 +101,7 @@ impl Engine {
                 container.phase = Phase::Running { pid: 1 };
             }
             Action::Connect { task_id, .. } => {
-                let networks = self.networks[task_id].clone();
+                let networks = self.networks[task_id.as_str()].clone();
                 self.observed.connected.insert(task_id.clone(), networks);
             }
             Action::AwaitListening { task_id, .. } => {
@@ -121,7 +122,7 @@ impl Engine {
                 let container = containers.get_mut(container_id).expect("stop of nothing");
                 assert_eq!(&container.task_id, task_id);
                 container.phase = Phase::Exited { code: 0 };
-                self.stopped.push((task_id.clone(), self.now));
+                self.stopped.push((task_id.to_string(), self.now));
             }
             Action::Remove {
                 task_id,
@@ -178,7 +179,7 @@ impl Engine {
         self.observed.withdrawn.clear();
     }
 
-    fn phases(&self) -> Vec<(String, Phase)> {
+    fn phases(&self) -> Vec<(TaskId, Phase)> {
         let mut phases: Vec<_> = self
             .observed
             .containers
@@ -216,7 +217,7 @@ fn the_gateway_joins_networks_while_it_runs() {
     let on = |task: &TaskAssignment, networks: &[&str]| {
         let mut task = task.clone();
         let networks = networks.iter().map(|id| NetworkAttachment {
-            network_id: (*id).to_string(),
+            network_id: (*id).into(),
             ..NetworkAttachment::default()
         });
         task.networks = networks.collect();
@@ -451,7 +452,7 @@ fn the_container_of_an_ended_task_stays_until_the_task_leaves_the_history() {
     let mut engine = exits(1);
     let history = with_history(desired(vec![]), &["t"]);
     engine.settle(&history);
-    let ended = vec![("t".to_string(), Phase::Exited { code: 1 })];
+    let ended = vec![("t".into(), Phase::Exited { code: 1 })];
     assert_eq!(engine.phases(), ended);
     // The agent was down, and has not received a complete assignment set yet.
     engine.interrupted(&history, 1);
@@ -470,10 +471,7 @@ fn a_task_in_the_history_does_not_run() {
     let mut engine = Engine::default();
     engine.settle(&desired(vec![task("t", TaskState::Running)]));
     engine.settle(&with_history(desired(vec![]), &["t"]));
-    assert_eq!(
-        engine.phases(),
-        vec![("t".to_string(), Phase::Exited { code: 0 })]
-    );
+    assert_eq!(engine.phases(), vec![("t".into(), Phase::Exited { code: 0 })]);
 }
 
 #[test]

@@ -63,7 +63,7 @@ impl Node {
             ..Default::default()
         };
         let id = object_id(rand::random());
-        let change = Change::CreateNetwork(CreateNetwork { id, spec });
+        let change = Change::CreateNetwork(CreateNetwork { id: id.into(), spec });
         self.manager.propose(change).await.unwrap();
     }
 }

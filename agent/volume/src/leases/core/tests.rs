@@ -86,12 +86,12 @@ fn swarm(nodes: usize) -> ClusterState {
     };
     for id in (0..nodes).map(name) {
         let mut node = Node {
-            id: id.clone(),
+            id: id.clone().into(),
             address: id.clone(),
             ..Node::default()
         };
         node.set_state(NodeState::Ready);
-        state.nodes.insert(id, node.into());
+        state.nodes.insert(id.into(), node.into());
     }
     let mut service = Service {
         id: "db".into(),
@@ -111,7 +111,7 @@ fn swarm(nodes: usize) -> ClusterState {
         ran_at: Some(1),
         ..Task::default()
     };
-    (task.node_id, task.spec) = (name(SOURCE), service.spec.task.clone());
+    (task.node_id, task.spec) = (name(SOURCE).into(), service.spec.task.clone());
     (task.desired_state, task.status.state) = (TaskState::Running as i32, TaskState::Running as i32);
     state.services.insert(service.id.clone(), service.into());
     state.tasks.insert(task.id.clone(), task.into());
@@ -175,7 +175,7 @@ impl Sim {
     }
 
     fn set_down(&mut self, number: usize, is_down: bool) {
-        let node = Arc::make_mut(self.state.nodes.get_mut(&name(number)).unwrap());
+        let node = Arc::make_mut(self.state.nodes.get_mut(name(number).as_str()).unwrap());
         node.set_state(if is_down {
             NodeState::Down
         } else {
@@ -291,7 +291,7 @@ impl Sim {
         let managers = self.hosts.len();
         let index = self.step as u64 + 1;
         let to = self.step % managers;
-        let item = assignments::assignments(&self.state, &name(to))
+        let item = assignments::assignments(&self.state, &name(to).as_str().into())
             .leases
             .into_values()
             .next();
@@ -322,7 +322,7 @@ impl Sim {
                 .client
                 .as_ref()
                 .is_some_and(|client| client.is_expiring(clock));
-        if is_expiring && self.state.may_run(&name(SOURCE))
+        if is_expiring && self.state.may_run(&name(SOURCE).as_str().into())
             || epoch == Some(item.terms.epoch) && !item.is_reported
         {
             let silence = self.hosts[number]
@@ -333,7 +333,7 @@ impl Sim {
             let epoch = item.terms.epoch;
             let report = ReportLease {
                 id,
-                node_id: name(number),
+                node_id: name(number).into(),
                 epoch,
                 silence,
                 is_expiring,
@@ -388,7 +388,7 @@ impl Sim {
     }
 
     fn is_taken_over(&self) -> bool {
-        failover::in_progress(&self.state, &name(SOURCE), &["data".to_string()]).is_some()
+        failover::in_progress(&self.state, &name(SOURCE).as_str().into(), &["data".to_string()]).is_some()
     }
 
     fn runs(&self) -> bool {
@@ -475,7 +475,7 @@ fn tasks_keep_running_without_managers_if_witness_is_reachable() {
         let mut sim = Sim::armed(seed);
         let witnesses = sim.state.volume_leases.values().next().unwrap().witnesses.clone();
         let mut side: Vec<usize> = (0..sim.hosts.len())
-            .filter(|number| witnesses.contains(&name(*number)))
+            .filter(|number| witnesses.contains(&name(*number).as_str().into()))
             .collect();
         side.truncate(witnesses.len() / 2);
         side.push(SOURCE);

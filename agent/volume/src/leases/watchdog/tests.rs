@@ -30,7 +30,7 @@ impl Scripted {
         let host = Scripted {
             log: Timeline::new(),
             dir: tempfile::tempdir().unwrap(),
-            key: key_for(&lease.assignment.terms, "witness"),
+            key: key_for(&lease.assignment.terms, &"witness".into()),
             response: RefCell::default(),
         };
         let mut config = WatchdogConfig::for_current_version(Path::new(""));

@@ -4,7 +4,7 @@ use super::*;
 
 fn service(name: &str, replicas: u64) -> Service {
     let mut service = Service {
-        id: format!("{name}-id"),
+        id: format!("{name}-id").into(),
         ..Service::default()
     };
     service.spec.name = name.to_string();
@@ -16,8 +16,8 @@ fn service(name: &str, replicas: u64) -> Service {
 
 fn task(id: &str, slot: u64, state: TaskState, created_at: i64) -> Task {
     let mut task = Task {
-        id: id.to_string(),
-        service_id: "web-id".to_string(),
+        id: id.into(),
+        service_id: "web-id".into(),
         slot,
         ..Task::default()
     };
@@ -58,8 +58,7 @@ fn delta_contains_only_changes() {
         vec![task("t1", 1, TaskState::Running, 1)],
     );
     let mut new = (*old).clone();
-    new.services
-        .insert("web-id".to_string(), Arc::new(service("web", 2)));
+    new.services.insert("web-id".into(), Arc::new(service("web", 2)));
     new.services.remove("db-id");
     let new = Arc::new(new);
     let before = build_snapshot(&snapshot_input(&old), None);

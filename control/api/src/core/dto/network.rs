@@ -129,7 +129,7 @@ impl From<&Network> for SwarmNetwork {
         };
         let from = Some(&spec.config_from.network).filter(|name| !name.is_empty());
         SwarmNetwork {
-            id: network.id.clone(),
+            id: network.id.to_string(),
             meta: MetaDto::from(&network.meta),
             spec: Spec {
                 name: spec.name.clone(),

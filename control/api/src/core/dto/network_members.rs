@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
-use skep_model::{Address, Network, Node, NodeState, PublishMode, Service, Task, TaskState, Timestamp};
+use skep_model::{
+    Address, Network, NetworkId, Node, NodeId, NodeState, PublishMode, Service, Task, TaskState, Timestamp,
+};
 use skep_orchestrator::ipam::AddressAllocator;
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
 
@@ -34,7 +36,7 @@ pub fn status(state: &ClusterState, network: &Network) -> Value {
     json!({"IPAM": {"Subnets": subnets.collect::<Map<_, _>>()}})
 }
 
-fn is_attached(task: &Task, network_id: &str) -> bool {
+fn is_attached(task: &Task, network_id: &NetworkId) -> bool {
     task.networks.iter().any(|n| n.network_id == network_id)
 }
 
@@ -47,13 +49,13 @@ fn underlay_address(node: &Node) -> &str {
 
 /// The nodes that host the network. All nodes host the ingress network.
 fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
-    let network_id = network.id.as_str();
+    let network_id = &network.id;
     let tasks = state.tasks.values();
     let active_tasks = tasks.filter(|t| is_assigned(t) && !has_ended(t) && is_attached(t, network_id));
     let attachments = state.attachments.values();
     let on_network = attachments.filter(|a| a.network.network_id == network_id);
     let all = state.nodes.keys().filter(|_| network.spec.ingress);
-    let nodes: BTreeSet<&String> = active_tasks
+    let nodes: BTreeSet<&NodeId> = active_tasks
         .map(|t| &t.node_id)
         .chain(on_network.map(|a| &a.node_id))
         .chain(all)
@@ -69,7 +71,7 @@ fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
 fn services(state: &ClusterState, network: &Network) -> Map<String, Value> {
     let bare = |address: &Address| address.ip().to_string();
     let mut tasks: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    let mut add = |service: &'_ str, name: &str, id: &str, addresses: &[Address], node_id: &str| {
+    let mut add = |service: &'_ str, name: &str, id: &str, addresses: &[Address], node_id: &NodeId| {
         let service = state.services.get(service).map_or("", |s| s.id.as_str());
         let host = state.nodes.get(node_id).map_or("", |n| underlay_address(n));
         tasks.entry(service).or_default().push(json!({

@@ -144,7 +144,7 @@ pub fn node_dto<'a>(
         })
     });
     NodeDto {
-        id: node.id.clone(),
+        id: node.id.to_string(),
         meta: MetaDto::from(&node.meta),
         spec: node.spec.clone(),
         awaited_as: unmigrated_nodes::claimable_role(node).map(StringEnum::as_str),

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_model::{CronStatus, PortConfig, ServiceSpec};
+use skep_model::{CronStatus, NetworkId, PortConfig, ServiceSpec};
 use skep_orchestrator::state::{is_job, is_vip_mode, networks_of};
 use skep_orchestrator::swarm_summary::ServiceStatus;
 
@@ -50,7 +50,7 @@ pub struct Endpoint {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct VirtualIp {
     #[serde(rename = "NetworkID")]
-    network_id: String,
+    network_id: NetworkId,
     /// The address in CIDR notation.
     #[serde(rename = "Addr")]
     address: String,
@@ -76,7 +76,7 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
         let allocated = !service.ports.is_empty() || has_vips;
         ServiceDto {
-            id: service.id.clone(),
+            id: service.id.to_string(),
             meta: MetaDto::from(&service.meta),
             spec: Cow::Borrowed(&service.spec),
             previous_spec: service.previous_spec.as_ref(),

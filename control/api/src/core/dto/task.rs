@@ -2,7 +2,7 @@
 //! and networks. If the task left data in local volumes on another node, the message names that node.
 
 use serde::Serialize;
-use skep_model::{GenericResource, PortConfig, StringEnum, TaskSpec, TaskState};
+use skep_model::{GenericResource, NodeId, PortConfig, ServiceId, StringEnum, TaskSpec, TaskState};
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::network::SwarmNetwork;
@@ -18,11 +18,11 @@ pub struct TaskDto {
     labels: Labels,
     spec: TaskSpec,
     #[serde(rename = "ServiceID", skip_serializing_if = "is_empty")]
-    service_id: String,
+    service_id: ServiceId,
     #[serde(skip_serializing_if = "is_empty")]
     slot: u64,
     #[serde(rename = "NodeID", skip_serializing_if = "is_empty")]
-    node_id: String,
+    node_id: NodeId,
     status: TaskStatus,
     desired_state: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -92,7 +92,7 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
         })
     });
     TaskDto {
-        id: task.id.clone(),
+        id: task.id.to_string(),
         meta: MetaDto::from(&task.meta),
         labels: Labels::new(),
         // Swarm shows the runtime for a service, but not for a task (moby daemon/cluster/convert/task.go).

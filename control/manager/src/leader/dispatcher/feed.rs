@@ -41,7 +41,7 @@ const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 struct Feed {
     state: Arc<ClusterState>,
     catalog: Catalog,
-    released: BTreeSet<String>,
+    released: BTreeSet<TaskId>,
     /// The assignments sent to each session, by session id. A session is absent until its complete set has
     /// been sent.
     sent: BTreeMap<u64, SentAssignments>,
@@ -57,7 +57,7 @@ struct SentAssignments {
 
 /// A snapshot of one session, taken at the beginning of a round.
 struct Subscriber {
-    node_id: String,
+    node_id: NodeId,
     session: u64,
     /// See [`crate::leader::task_release::Progress::applied_index`].
     applied_index: u64,

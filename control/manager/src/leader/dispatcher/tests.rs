@@ -1,7 +1,10 @@
 //! Tests the dispatcher's queues against a scripted node.
 
+use std::sync::LazyLock;
+
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use skep_model::NodeId;
 
 use super::*;
 use crate::clock::Clock;
@@ -16,13 +19,14 @@ fn leading(capacity: usize) -> (Dispatcher, mpsc::Receiver<NodeEvent>) {
 
 fn open(dispatcher: &Dispatcher) -> OpenedSession {
     dispatcher
-        .open("n1", None, NodeStatus::default())
+        .open(&"n1".into(), None, NodeStatus::default())
         .unwrap()
         .unwrap()
 }
 
 fn send_requests(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
-    join_all((0..count).map(|_| dispatcher.send_request("n1", ManagerMessage::Log(LogRequest::default()))))
+    static NODE: LazyLock<NodeId> = LazyLock::new(|| "n1".into());
+    join_all((0..count).map(|_| dispatcher.send_request(&NODE, ManagerMessage::Log(LogRequest::default()))))
 }
 
 #[test]
@@ -36,7 +40,7 @@ fn cloned_node_cannot_take_over_session() {
             ..NodeStatus::default()
         };
         dispatcher
-            .open("n1", source, hello)
+            .open(&"n1".into(), source, hello)
             .map(|opened| opened.is_some())
     };
     assert_eq!(open(clone_ip), Ok(true));
@@ -45,8 +49,8 @@ fn cloned_node_cannot_take_over_session() {
     assert_eq!(open(original_ip), Ok(true));
     let text = open(clone_ip).unwrap_err().to_string();
     assert!(text.contains("at 10.0.0.1, is this node already"), "{text}");
-    assert!(dispatcher.check_source("n1", clone_ip).is_err());
-    dispatcher.drop_session("n1");
+    assert!(dispatcher.check_source(&"n1".into(), clone_ip).is_err());
+    dispatcher.drop_session(&"n1".into());
     assert_eq!(open(clone_ip), Ok(true));
 }
 
@@ -79,7 +83,7 @@ async fn queued_requests_do_not_block_messages_and_end_with_session() {
         Ok(ManagerMessage::Welcome(_))
     ));
     assert!(matches!(session.messages.try_recv(), Ok(ManagerMessage::Seen(_))));
-    dispatcher.drop_session("n1");
+    dispatcher.drop_session(&"n1".into());
     assert_eq!(sent.await.pop(), Some(false));
 }
 
@@ -88,8 +92,9 @@ async fn new_term_discards_old_events() {
     let (dispatcher, mut events) = leading(1);
     // The session's first node status fills the queue, and a second one waits for free capacity.
     let session = open(&dispatcher);
+    let node_id = "n1".into();
     let mut waiting = std::pin::pin!(dispatcher.handle_message(
-        "n1",
+        &node_id,
         session.id,
         AgentMessage::Status(NodeStatus::default())
     ));

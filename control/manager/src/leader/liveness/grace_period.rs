@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use skep_model::NodeId;
 use tokio::time::Instant;
 
 /// The interval between liveness checks.
@@ -76,20 +77,20 @@ impl StallTracker {
 #[derive(Default)]
 pub struct LateNodes {
     /// By node id: the largest number of other nodes that were late together with that node.
-    others: BTreeMap<String, u32>,
+    others: BTreeMap<NodeId, u32>,
 }
 
 impl LateNodes {
     /// Records which nodes are late now. `late` holds all their ids.
-    pub fn update(&mut self, late: &[&String]) {
+    pub fn update(&mut self, late: &[&NodeId]) {
         let count = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let peak = |id: &String| self.others.get(id).map_or(count, |before| count.max(*before));
-        self.others = late.iter().map(|id| (id.to_string(), peak(id))).collect();
+        let peak = |id: &NodeId| self.others.get(id).map_or(count, |before| count.max(*before));
+        self.others = late.iter().map(|id| ((*id).clone(), peak(id))).collect();
     }
 
     /// Returns the extra time that the node gets for its heartbeat. It does not shrink when other nodes come
     /// back, so the last node gets as much as the first.
-    pub fn grace(&self, node_id: &str) -> Duration {
+    pub fn grace(&self, node_id: &NodeId) -> Duration {
         GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
     }
 }

@@ -23,9 +23,9 @@ async fn stopping_task() -> (Leader, Session, Session) {
     let leader = dispatching();
     leader.log.create_service();
     let mut task = Task {
-        id: "task".to_string(),
-        service_id: "web".to_string(),
-        node_id: "a".to_string(),
+        id: "task".into(),
+        service_id: "web".into(),
+        node_id: "a".into(),
         spec: leader.log.current().services["web"].spec.task.clone(),
         desired_state: TaskState::Running as i32,
         ..Default::default()
@@ -41,7 +41,7 @@ async fn stopping_task() -> (Leader, Session, Session) {
     let id = "web".to_string();
     leader
         .log
-        .apply(Change::RemoveService(RemoveService { id }))
+        .apply(Change::RemoveService(RemoveService { id: id.into() }))
         .unwrap();
     move_node(&leader, "a", 1);
     a.acknowledge().await;
@@ -121,7 +121,7 @@ async fn removed_node_is_dropped_without_empty_set() {
     a.read().await;
     leader.log.edit(|state| drop(state.nodes.remove("a")));
     assert!(a.read().await.is_empty());
-    assert!(leader.dispatcher.liveness("a").last_heartbeat.is_none());
+    assert!(leader.dispatcher.liveness(&"a".into()).last_heartbeat.is_none());
     assert!(leader.dispatcher.clock_offsets().is_empty());
 }
 
@@ -135,7 +135,7 @@ async fn new_session_replaces_old_and_gets_complete_set() {
     new.read().await;
     assert_eq!(new.items.peers.len(), 2);
     old.send(AgentMessage::Applied(new.at));
-    leader.dispatcher.close("a", old.opened.id);
+    leader.dispatcher.close(&"a".into(), old.opened.id);
     assert!(old.has_ended() && !new.has_ended());
     assert_eq!(leader.dispatcher.applied_indexes()["a"], 0);
 }
@@ -166,7 +166,7 @@ async fn release_waits_for_last_ack_and_is_final() {
 async fn closed_session_does_not_block_release() {
     let (leader, mut a, b) = stopping_task().await;
     assert!(!is_released(&mut a).await);
-    leader.dispatcher.close("b", b.opened.id);
+    leader.dispatcher.close(&"b".into(), b.opened.id);
     assert!(is_released(&mut a).await);
 }
 
@@ -174,7 +174,7 @@ async fn closed_session_does_not_block_release() {
 async fn dropped_session_does_not_block_release() {
     let (leader, mut a, _b) = stopping_task().await;
     assert!(!is_released(&mut a).await);
-    leader.dispatcher.drop_session("b");
+    leader.dispatcher.drop_session(&"b".into());
     assert!(is_released(&mut a).await);
 }
 
@@ -185,7 +185,7 @@ async fn forward_distinguishes_absent_node_from_lost_term() {
     let forward = async |node_id: &str| {
         let ordered = leader
             .dispatcher
-            .forward_request(node_id, ManagerMessage::Log(LogRequest::default()))
+            .forward_request(&node_id.into(), ManagerMessage::Log(LogRequest::default()))
             .await;
         (ordered.is_leader, ordered.delivered)
     };

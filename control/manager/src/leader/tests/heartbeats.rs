@@ -55,7 +55,7 @@ async fn a_closed_session_alone_does_not_make_a_node_down() {
     let a = leader.open("a");
     advance_seconds(10).await;
     a.heartbeat(0);
-    leader.dispatcher.close("a", a.opened.id);
+    leader.dispatcher.close(&"a".into(), a.opened.id);
     advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
     advance_seconds(2).await;
@@ -159,11 +159,11 @@ async fn node_may_change_source_after_two_missed_heartbeats() {
     let leader = Leader::with_nodes(&["a"]);
     let first = "10.0.0.1".parse().ok();
     let second = "10.0.0.2".parse().ok();
-    let _session = leader.dispatcher.open("a", first, hello("")).unwrap();
+    let _session = leader.dispatcher.open(&"a".into(), first, hello("")).unwrap();
     advance_seconds(9).await;
-    assert!(leader.dispatcher.check_source("a", second).is_err());
+    assert!(leader.dispatcher.check_source(&"a".into(), second).is_err());
     advance_seconds(2).await;
-    assert_eq!(leader.dispatcher.check_source("a", second), Ok(()));
+    assert_eq!(leader.dispatcher.check_source(&"a".into(), second), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,9 +230,11 @@ async fn heartbeats_queued_behind_report_are_not_missed() {
     let leader = watching(&["a", "b"]);
     let a = leader.open("a");
     while leader.open("b").opened.pending_status.is_none() {}
-    let waiting = leader
-        .dispatcher
-        .handle_message("a", a.opened.id, AgentMessage::Report(Report::default()));
+    let node_id = "a".into();
+    let waiting =
+        leader
+            .dispatcher
+            .handle_message(&node_id, a.opened.id, AgentMessage::Report(Report::default()));
     tokio::join!(waiting, async {
         advance_seconds(60).await;
         assert!(!is_down(&leader, "a") && is_down(&leader, "b"));

@@ -14,7 +14,7 @@ fn placed(log: &Script) -> Vec<String> {
     log.current()
         .tasks
         .values()
-        .map(|task| task.node_id.clone())
+        .map(|task| task.node_id.to_string())
         .collect()
 }
 

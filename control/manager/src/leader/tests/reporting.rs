@@ -21,7 +21,7 @@ async fn reporting() -> (Leader, Session, Session) {
 
 fn report(task_id: &str) -> AgentMessage {
     let reports = vec![TaskReport {
-        task_id: task_id.to_string(),
+        task_id: task_id.into(),
         status: TaskStatus::default(),
     }];
     AgentMessage::Report(Report { reports })

@@ -27,7 +27,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 fn sealer(directory: &Path) -> Arc<Sealer> {
-    Arc::new(Sealer::open(&directory.join("raft.key"), "swarm", "node", None).unwrap())
+    Arc::new(Sealer::open(&directory.join("raft.key"), "swarm", &"node".into(), None).unwrap())
 }
 
 fn open(directory: &Path, must_exist: bool) -> Result<LogStore, LogError> {
@@ -87,7 +87,8 @@ fn a_lost_or_foreign_file_is_refused() {
         Err(LogError::Missing { .. })
     ));
     filled(directory.path(), 3);
-    let other = Arc::new(Sealer::open(&directory.path().join("raft.key"), "swarm", "other", None).unwrap());
+    let other =
+        Arc::new(Sealer::open(&directory.path().join("raft.key"), "swarm", &"other".into(), None).unwrap());
     let foreign = LogStore::open(&directory.path().join("raft.redb"), other, true);
     assert!(matches!(foreign, Err(LogError::Seal(_))));
     std::fs::write(directory.path().join("raft.redb"), b"").unwrap();

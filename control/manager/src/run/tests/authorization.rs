@@ -151,7 +151,7 @@ impl Node {
 
     pub(super) async fn remove(&self, node_id: &str) {
         let remove = RemoveNode {
-            id: node_id.to_string(),
+            id: node_id.into(),
             force: true,
         };
         let removed = self.running.manager.propose(Change::RemoveNode(remove)).await;
@@ -212,7 +212,7 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
     let subject = worker.claims().unwrap().subject;
     let foreign = signed(&another_root, &subject, &worker.root_pem, 0);
     let unknown_subject = Subject {
-        node_id: object_id(rand::random()),
+        node_id: object_id(rand::random()).into(),
         ..subject.clone()
     };
     let unknown = signed(&one.authority(), &unknown_subject, &worker.root_pem, 0);

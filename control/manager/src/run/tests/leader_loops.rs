@@ -108,7 +108,7 @@ async fn task_is_released_after_all_connected_nodes_apply_withdrawal() {
     let watcher = watcher.unwrap();
 
     let create = CreateService {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: service_spec(3),
     };
     let service_id = create.id.clone();

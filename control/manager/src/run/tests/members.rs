@@ -23,7 +23,7 @@ async fn follower_and_leader_may_leave_while_a_quorum_remains() {
     three.running.stop().await;
     let remove = |id: &str| {
         Change::RemoveNode(RemoveNode {
-            id: id.to_string(),
+            id: id.into(),
             force: false,
         })
     };

@@ -15,7 +15,7 @@ fn backup_of(node_id: &str, state: &ClusterState) -> Backup {
     let key = BackupKey::new([3; 32]);
     let backup = Backup {
         created_at: 0,
-        node_id: node_id.to_string(),
+        node_id: node_id.into(),
         state: state.clone(),
     };
     Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, feature_level::LATEST).unwrap()

@@ -20,7 +20,7 @@ impl Node {
         self.running.manager.barrier().await.unwrap();
         let record = self.record(node_id);
         let change = UpdateNode {
-            id: node_id.to_string(),
+            id: node_id.into(),
             version: record.meta.version,
             spec: NodeSpec {
                 role: role as i32,

@@ -23,7 +23,7 @@ impl Session<'_> {
     async fn send(&self, message: AgentMessage) {
         let dispatcher = self.manager.dispatcher();
         dispatcher
-            .handle_message(self.node_id, self.opened.id, message)
+            .handle_message(&self.node_id.into(), self.opened.id, message)
             .await;
     }
 
@@ -58,7 +58,7 @@ impl Node {
     }
 
     fn session<'a>(&'a self, node_id: &'a str) -> Option<Session<'a>> {
-        let opened = self.dispatcher().open(node_id, None, hello()).unwrap()?;
+        let opened = self.dispatcher().open(&node_id.into(), None, hello()).unwrap()?;
         Some(Session {
             manager: self,
             node_id,
@@ -78,7 +78,7 @@ impl Node {
 
     async fn create(&self, spec: ServiceSpec) {
         let id = object_id(rand::random());
-        let create = Change::CreateService(CreateService { id, spec });
+        let create = Change::CreateService(CreateService { id: id.into(), spec });
         self.running.manager.propose(create).await.unwrap();
     }
 
@@ -92,7 +92,7 @@ impl Node {
             found.map(|task| task.id.clone())
         };
         until("a task is planned", || find().is_some()).await;
-        find().unwrap()
+        find().unwrap().into()
     }
 }
 
@@ -117,7 +117,7 @@ async fn idle_leader() -> Node {
 
 fn failed(task_id: &str) -> Vec<TaskReport> {
     vec![TaskReport {
-        task_id: task_id.to_string(),
+        task_id: task_id.into(),
         status: TaskStatus {
             state: TaskState::Failed as i32,
             ..Default::default()
@@ -258,14 +258,14 @@ async fn failed_report_proposal_ends_its_session() {
     let (greeter, mut greetings) = mpsc::channel(8);
     let dispatcher = Arc::new(Dispatcher::new(greeter, proposer.group().clock().clone()));
     dispatcher.begin(&mut greetings);
-    let open = |node_id: &str| dispatcher.open(node_id, None, hello()).unwrap().unwrap();
+    let open = |node_id: &str| dispatcher.open(&node_id.into(), None, hello()).unwrap().unwrap();
     let lost = open("a");
     let replaced = open("b");
     let newer = open("b");
     let (sender, events) = mpsc::channel(8);
     for (node_id, session) in [("a", lost.id), ("b", replaced.id)] {
         let tasks = NodeEvent::Tasks {
-            node_id: node_id.to_string(),
+            node_id: node_id.into(),
             session,
             reports: failed("task"),
         };
@@ -304,7 +304,7 @@ async fn only_managers_join_and_repeated_join_is_idempotent() {
     let joins = &one.running.leader_runner.joins;
     let worker = one.join_worker().await.node_id;
     for node_id in ["unknown", worker.as_str()] {
-        let joined = joins.join(node_id, Some("127.0.0.1:1")).await;
+        let joined = joins.join(&node_id.into(), Some("127.0.0.1:1")).await;
         assert!(matches!(joined, Err(MemberError::NotManager(_))), "{joined:?}");
     }
     let again = joins.join(&one.running.identity.node_id, None).await;
@@ -324,7 +324,7 @@ async fn last_manager_cannot_leave_and_leaving_worker_loses_session() {
     let own = one.running.identity.node_id.clone();
     let ended = one.session(&worker).unwrap().opened.ended;
     for node_id in [own.as_str(), "unknown", worker.as_str()] {
-        members.leave(node_id).await.unwrap();
+        members.leave(&node_id.into()).await.unwrap();
     }
     assert!(!one.record(&own).has_left && one.running.is_voter());
     assert!(one.record(&worker).has_left && ended.is_cancelled());

@@ -64,7 +64,7 @@ async fn raise(node: &Node, level: u32) -> Result<Applied, ControlError> {
 /// Creates a network that only the later level allows.
 async fn use_new_feature(node: &Node) -> Result<Applied, ControlError> {
     let create = CreateNetwork {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: NetworkSpec {
             name: feature_level::TEST_ONLY_NETWORK.to_string(),
             driver: "overlay".to_string(),
@@ -103,7 +103,10 @@ async fn two_versions_work_in_one_swarm() {
             .contains(&format!("needs feature level {LATER}"))
     );
     let held_back = raise(&two, LATER).await.unwrap_err().to_string();
-    assert!(held_back.ends_with(&one.running.identity.node_id), "{held_back}");
+    assert!(
+        held_back.ends_with(one.running.identity.node_id.as_str()),
+        "{held_back}"
+    );
     agree(&[&one, &two, &three]).await;
 
     // The first manager is upgraded behind a snapshot, the second replays its entire log.

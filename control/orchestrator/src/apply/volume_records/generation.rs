@@ -25,7 +25,7 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
 
 /// Creates the record of a volume that adopts whatever data the node has under that name. Returns the
 /// record's id.
-pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
+pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> String {
     // Derive the id from a key that only managers know. A worker then cannot guess the id to claim a volume
     // that was never assigned to it.
     let key = state.cluster.as_ref().map(|cluster| &cluster.commit_proof_key);
@@ -36,7 +36,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &
         name: name.to_string(),
         generation: at.index,
         since: at.now,
-        node_id: node_id.to_string(),
+        node_id: node_id.clone(),
         hostname: state.name_of_node(node_id).to_string(),
         ..VolumeRecord::default()
     };
@@ -46,7 +46,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &
 
 /// Creates missing volume records before a backup, replication or move. A record is missing if no task has
 /// needed one, or if a label was added later.
-pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str, names: &[String]) {
+pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, names: &[String]) {
     for name in names {
         if local_volumes::record(state, node_id, name).is_some() {
             continue;
@@ -147,7 +147,7 @@ pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
 
 /// Records that the volume is now on `node_id`, and updates the tasks that use it. If that node already has a
 /// volume of the same name, the existing volume is marked as lost.
-pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &str) {
+pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &NodeId) {
     let Some(stored) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
     };
@@ -161,7 +161,7 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
             state.volumes.remove(&other);
         }
     }
-    let old = std::mem::replace(&mut record.node_id, node_id.to_string());
+    let old = std::mem::replace(&mut record.node_id, node_id.clone());
     record
         .previous_nodes
         .retain(|id| id != node_id && *id != old && state.nodes.contains_key(id));
@@ -176,13 +176,13 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
 
 /// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as
 /// this node, with the same data.
-pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
+pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &NodeId) {
     let name = std::slice::from_ref(&record.name);
     let replications = state.volume_replications.values_mut();
     for replication in replications
         .filter(|replication| replication.covers(&record.node_id, name) && replication.to != node_id)
     {
-        Arc::make_mut(replication).from = node_id.to_string();
+        Arc::make_mut(replication).from = node_id.clone();
     }
 }
 

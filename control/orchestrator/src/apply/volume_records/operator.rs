@@ -53,7 +53,7 @@ fn choose_node(
     state: &mut ClusterState,
     at: ApplyContext,
     group: &VolumeGroup,
-    node_id: &str,
+    node_id: &NodeId,
 ) -> ApplyResult {
     let before = group.state;
     if !before.nodes.contains_key(node_id) {

@@ -35,7 +35,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
 
 /// Updates the volumes' `replicas` from the markers that the node has reported. Returns the ids of all
 /// volumes that are recorded on the node or reported by it.
-fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
+fn set_replicas(state: &mut ClusterState, node_id: &NodeId, markers: &[VolumeMarker]) -> BTreeSet<String> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
     let ids = recorded
@@ -52,7 +52,7 @@ fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker
         let mut replicas = record.replicas.clone();
         replicas.retain(|replica| replica.node_id != node_id);
         replicas.extend(markers.iter().find(is_replica).map(|marker| VolumeReplica {
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             marker: marker.clone(),
         }));
         replicas.sort_by(|one, other| one.node_id.cmp(&other.node_id));

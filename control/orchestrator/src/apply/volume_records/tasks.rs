@@ -50,7 +50,7 @@ fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
 }
 
 /// Relocates the task's volumes to its node, and creates records for new volumes.
-pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &str) {
+pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId) {
     let Some(task) = state.tasks.get(task_id).cloned() else {
         return;
     };
@@ -92,7 +92,7 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &str) {
 
 /// Creates the record of a volume on the node. The slots of tasks that already read the volume there become
 /// its `users`.
-fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
+fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> String {
     let follows = |task: &Task| {
         let mut mounts = lookup::mounts(state, task).into_iter();
         mounts.any(|mount| mount.follows_slot && mount.name == name)

@@ -69,12 +69,12 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
 
 /// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an
 /// existing task.
-fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
+fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a NodeId, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
     nodes
         .filter(|(_, node)| !restart::is_lost(Some(node)) && meets(node))
-        .map(|(id, node)| (id.as_str(), &**node))
+        .map(|(id, node)| (id, &**node))
         .collect()
 }
 
@@ -95,7 +95,7 @@ fn is_paused(node: &Node) -> bool {
 /// to start.
 fn update_participants<'a>(
     service: &Service,
-    nodes: &BTreeMap<&'a str, &'a Node>,
+    nodes: &BTreeMap<&'a NodeId, &'a Node>,
     states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
 ) -> BTreeMap<SlotKey<'a>, SlotState<'a>> {
     let participates = |node: &Node, state: &SlotState| match state {

@@ -86,7 +86,7 @@ fn fill<'a>(
 /// first.
 fn slots_to_remove<'a>(states: &BTreeMap<SlotKey<'a>, SlotState>, count: u64) -> BTreeSet<SlotKey<'a>> {
     let mut idle = Vec::new();
-    let mut running: BTreeMap<&str, Vec<SlotKey>> = BTreeMap::new();
+    let mut running: BTreeMap<&NodeId, Vec<SlotKey>> = BTreeMap::new();
     for (key, state) in states {
         match state {
             SlotState::Unchanged(task) if task.status.state == TaskState::Running as i32 => {

@@ -142,7 +142,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 };
                 spec.task.container.secrets = secrets.into_iter().map(reference).collect();
                 let attach = |n: &str| NetworkAttachmentConfig {
-                    target: n.to_string(),
+                    target: n.into(),
                     ..Default::default()
                 };
                 spec.task.networks = networks.into_iter().map(attach).collect();
@@ -216,7 +216,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
     };
     Some(match event {
         Event::Node(id, state) if world.state.nodes.contains_key(*id) => Change::ReportNode(ReportNode {
-            id: id.to_string(),
+            id: (*id).into(),
             state: Some(*state as i32),
             ..Default::default()
         }),
@@ -226,13 +226,13 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             let mut spec = known.spec.clone();
             spec.availability = *availability as i32;
             Change::UpdateNode(UpdateNode {
-                id: id.to_string(),
+                id: (*id).into(),
                 version: known.meta.version,
                 spec,
             })
         }
         Event::RemoveNode(id) => Change::RemoveNode(RemoveNode {
-            id: id.to_string(),
+            id: (*id).into(),
             force: false,
         }),
         Event::Network(name, subnet) => {
@@ -259,20 +259,20 @@ fn change(world: &World, event: &Event) -> Option<Change> {
                 ..Default::default()
             });
             Change::CreateNetwork(CreateNetwork {
-                id: name.to_string(),
+                id: (*name).into(),
                 spec,
             })
         }
-        Event::RemoveNetwork(id) => Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }),
+        Event::RemoveNetwork(id) => Change::RemoveNetwork(RemoveNetwork { id: (*id).into() }),
         Event::Service(name, spec) => {
             let id = name.to_string();
             Change::CreateService(CreateService {
-                id,
+                id: id.into(),
                 spec: named(spec, name),
             })
         }
         Event::Update(name, spec, rollback) => Change::UpdateService(UpdateService {
-            id: name.to_string(),
+            id: (*name).into(),
             version: world.state.services.get(*name).map_or(0, |s| s.meta.version),
             spec: named(spec, name),
             rollback: *rollback,
@@ -293,16 +293,16 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             kind: PayloadKind::Secret as i32,
             id: id.to_string(),
         }),
-        Event::RemoveService(id) => Change::RemoveService(RemoveService { id: id.to_string() }),
+        Event::RemoveService(id) => Change::RemoveService(RemoveService { id: (*id).into() }),
         Event::Attach(id, node, network) => Change::CreateAttachment(CreateAttachment {
             id: format!("a{id}"),
-            node_id: node.to_string(),
+            node_id: (*node).into(),
             network: network.to_string(),
             ..Default::default()
         }),
         Event::Detach(id, node) => Change::UpdateAttachment(UpdateAttachment {
             id: format!("a{id}"),
-            node_id: node.to_string(),
+            node_id: (*node).into(),
             remove: true,
             ..Default::default()
         }),
@@ -319,7 +319,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
         }),
         Event::MoveAddress(number, node) => Change::MoveFloatingIp(MoveFloatingIp {
             id: floating_ip(*number),
-            node_id: node.to_string(),
+            node_id: (*node).into(),
         }),
         Event::Report(nth, state, reporter) => {
             let task = world.state.tasks.values().nth(*nth)?;
@@ -328,7 +328,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
                 timestamp: world.now,
                 ..Default::default()
             };
-            let node_id = reporter.map_or(task.node_id.clone(), str::to_string);
+            let node_id = reporter.map_or(task.node_id.clone(), NodeId::from);
             let reports = vec![TaskReport {
                 task_id: task.id.clone(),
                 status,

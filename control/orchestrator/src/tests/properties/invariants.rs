@@ -157,7 +157,7 @@ pub fn addresses_freed(before: &ClusterState, after: &ClusterState) {
 /// Checks that a node's assignments cover only the node itself, the routing mesh, and the node's own networks
 /// and tasks.
 pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
-    let items = assign(state, node_id, &BTreeSet::new());
+    let items = assign(state, &node_id.into(), &BTreeSet::new());
     let own_tasks = state
         .tasks
         .values()

@@ -27,7 +27,11 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
             }
             let id = id.to_string();
             let node_id = node_id.to_string();
-            Ok(Change::ReportMove(ReportMove { id, node_id, status }))
+            Ok(Change::ReportMove(ReportMove {
+                id,
+                node_id: node_id.into(),
+                status,
+            }))
         }
         _ => panic!("unknown command: move {words:?}"),
     }
@@ -35,7 +39,8 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
 
 /// Checks a move as the API does.
 pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Result<Change, String> {
-    let group = VolumeUsers::on_node(&world.state, from).group(&[volume.to_string()]);
+    let source = NodeId::from(from);
+    let group = VolumeUsers::on_node(&world.state, &source).group(&[volume.to_string()]);
     if let Some(reason) = group
         .failed_precondition()
         .or_else(|| group.unschedulable_reason(&world.state.nodes[to], &[]))
@@ -46,8 +51,8 @@ pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Res
         id: id.to_string(),
         services: group.services().into_iter().map(str::to_string).collect(),
         volumes: group.volumes.iter().cloned().collect(),
-        from: from.to_string(),
-        to: to.to_string(),
+        from: from.into(),
+        to: to.into(),
         ..VolumeMove::default()
     }];
     Ok(Change::StartMoves(StartMoves { moves }))
@@ -57,9 +62,13 @@ pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Res
 pub fn show(world: &World) -> String {
     let state = &world.state;
     let line = |of: &VolumeMove| {
-        let nodes = state.nodes.keys().map(String::as_str);
+        let nodes = state.nodes.keys().map(NodeId::as_str);
         let reported: Vec<&str> = nodes
-            .filter(|node| assignments(state, node).iter().any(|item| item.id == of.id))
+            .filter(|node| {
+                assignments(state, &(*node).into())
+                    .iter()
+                    .any(|item| item.id == of.id)
+            })
             .collect();
         let volumes = of.volumes.join(",");
         let services = of.services.join(",");

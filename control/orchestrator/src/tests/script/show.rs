@@ -93,7 +93,7 @@ pub fn show(world: &World, what: &[&str]) -> String {
             };
             addresses.into_iter().map(line).collect()
         }
-        ["assignments", node] => assignments(&assign(state, node, &Default::default())),
+        ["assignments", node] => assignments(&assign(state, &(*node).into(), &Default::default())),
         _ => panic!("cannot show {what:?}"),
     }
 }
@@ -158,7 +158,7 @@ fn assignments(items: &Assignments) -> String {
     fn add<T>(
         lines: &mut Vec<String>,
         kind: &str,
-        items: &BTreeMap<String, T>,
+        items: &BTreeMap<impl std::fmt::Display, T>,
         detail: impl Fn(&T) -> String,
     ) {
         lines.extend(

@@ -137,7 +137,7 @@ impl UpdateChecker {
         for task in state.tasks.values().filter(|t| t.spec_version > self.first) {
             if !self.lives.iter().any(|life| life.id == task.id) {
                 self.lives.push(TaskHistory {
-                    id: task.id.clone(),
+                    id: task.id.to_string(),
                     home: slot_of(task),
                     made: now,
                     ran: None,
@@ -147,7 +147,7 @@ impl UpdateChecker {
             }
         }
         for life in self.lives.iter_mut().filter(|l| l.failed.is_none()) {
-            if state.tasks.get(&life.id).is_none_or(|t| !should_run(t)) {
+            if state.tasks.get(life.id.as_str()).is_none_or(|t| !should_run(t)) {
                 life.dropped.get_or_insert(now);
             }
         }

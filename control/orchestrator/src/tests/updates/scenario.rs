@@ -226,7 +226,7 @@ fn disturb(world: &mut World, checker: &mut UpdateChecker, node: &str, what: Dis
         Disturbance::Availability(availability) => world.set_availability(node, availability),
         Disturbance::State(state) => world.set_state(node, state),
         Disturbance::Update(edit) => update(world, checker, edit),
-        Disturbance::Crash if !world.state.may_run(node) => {}
+        Disturbance::Crash if !world.state.may_run(&node.into()) => {}
         Disturbance::Crash => {
             let runs = |task: &Task| task.status.state == TaskState::Running as i32 && should_run(task);
             let mut tasks = world
@@ -257,7 +257,7 @@ fn update(world: &mut World, checker: &mut UpdateChecker, edit: Edit) {
     }
     let id = "web".to_string();
     let update = UpdateService {
-        id,
+        id: id.into(),
         version,
         spec,
         rollback,
@@ -334,7 +334,7 @@ impl Machines<'_> {
             return (known < TaskState::Ready as i32).then_some((TaskState::Ready, false));
         }
         if known < TaskState::Starting as i32 {
-            self.begun.insert(task.id.clone(), now);
+            self.begun.insert(task.id.to_string(), now);
             return Some((TaskState::Starting, false));
         }
         let (after, state, unhealthy) = match course {
@@ -351,7 +351,7 @@ impl Machines<'_> {
                 End::FallsIll => (starts + lives + 3, TaskState::Failed, false),
             },
         };
-        let at = self.begun.get(&task.id).copied().unwrap_or(now) + after * SECOND;
+        let at = self.begun.get(task.id.as_str()).copied().unwrap_or(now) + after * SECOND;
         if at > now {
             self.next = Some(self.next.map_or(at, |next| next.min(at)));
             return None;

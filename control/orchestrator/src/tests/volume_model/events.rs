@@ -101,7 +101,7 @@ impl Model {
             self.world
                 .state
                 .volume_scans
-                .contains_key(&self.hosts[host].node_id)
+                .contains_key(self.hosts[host].node_id.as_str())
         };
         if let Event::PowerOff(host) | Event::Rejoin(host) = *event
             && is_unscanned(host)
@@ -154,7 +154,7 @@ impl Model {
             Event::PowerOn(host) => self.power_on(host),
             Event::Rejoin(host) => {
                 self.apply(Change::ReportNode(ReportNode {
-                    id: self.hosts[host].node_id.clone(),
+                    id: self.hosts[host].node_id.clone().into(),
                     state: Some(NodeState::Down as i32),
                     is_leaving: true,
                     ..ReportNode::default()
@@ -198,7 +198,7 @@ impl Model {
         spec.task.restart.get_or_insert_default().delay = Some(0);
         spec.task.container.mounts = volumes.iter().map(|name| mount(name)).collect();
         let id = self.new_id("s");
-        self.apply(Change::CreateService(CreateService { id, spec }));
+        self.apply(Change::CreateService(CreateService { id: id.into(), spec }));
     }
 
     fn update(&mut self, service: usize, edit: impl FnOnce(&mut ServiceSpec)) {
@@ -230,7 +230,7 @@ impl Model {
     fn replace_colliding_volumes(&mut self, node_id: &str, names: &[String]) {
         for record in names
             .iter()
-            .filter_map(|name| local_volumes::record(&self.world.state, node_id, name))
+            .filter_map(|name| local_volumes::record(&self.world.state, &node_id.into(), name))
         {
             self.oracle.give_up(&record.users, &record.name);
         }
@@ -239,7 +239,7 @@ impl Model {
     /// A person has chosen these contents for the node's volumes.
     pub fn accept(&mut self, node_id: &str, contents: Contents) {
         for (name, data) in contents {
-            let users = match local_volumes::record(&self.world.state, node_id, &name) {
+            let users = match local_volumes::record(&self.world.state, &node_id.into(), &name) {
                 Some(record) => record.users.clone(),
                 None => SERVICES.map(|(service, _)| format!("{service}.1")).to_vec(),
             };
@@ -250,20 +250,20 @@ impl Model {
     fn start_jobs(&mut self, host: usize, kind: VolumeJobKind) {
         let state = self.world.state.clone();
         let node_id = self.hosts[host].node_id.clone();
-        for unit in Policy::for_node(&state, &node_id)
+        for unit in Policy::for_node(&state, &node_id.as_str().into())
             .groups
             .iter()
-            .filter(|_| state.may_run(&node_id))
+            .filter(|_| state.may_run(&node_id.as_str().into()))
         {
             let mut job = VolumeJob {
                 id: self.new_id("j"),
                 kind: kind as i32,
-                node_id: node_id.clone(),
+                node_id: node_id.clone().into(),
                 volumes: unit.volumes.iter().cloned().collect(),
                 ..VolumeJob::default()
             };
             if kind == VolumeJobKind::Restore {
-                let record = local_volumes::record(&state, &node_id, &job.volumes[0]);
+                let record = local_volumes::record(&state, &node_id.as_str().into(), &job.volumes[0]);
                 let mut snapshots = self.repository.iter();
                 let Some(snapshot) =
                     snapshots.find(|one| record.is_some_and(|record| one.volume_ids.contains(&record.id)))
@@ -279,7 +279,8 @@ impl Model {
 
     fn fail_over(&mut self, node_id: &str) -> bool {
         let state = self.world.state.clone();
-        let units = policy::groups_on_node(&state, node_id)
+        let node = NodeId::from(node_id);
+        let units = policy::groups_on_node(&state, &node)
             .into_iter()
             .map(|unit| unit.volumes);
         let copies = state
@@ -288,7 +289,7 @@ impl Model {
             .filter(|copy| copy.from == node_id);
         let mut is_started = false;
         for names in units.chain(copies.map(|copy| copy.volumes.clone())) {
-            if let Ok(of) = failover::propose(&state, node_id, &names) {
+            if let Ok(of) = failover::propose(&state, &node_id.into(), &names) {
                 let id = self.new_id("m");
                 is_started |= self.start_failover(VolumeMove { id, ..of });
             }
@@ -353,7 +354,7 @@ impl Model {
 
     fn remove_node(&mut self, id: &str) -> bool {
         let remove = RemoveNode {
-            id: id.to_string(),
+            id: id.into(),
             force: false,
         };
         let is_removed = self.apply(Change::RemoveNode(remove));
@@ -375,7 +376,7 @@ impl Model {
         self.world.state = state;
         self.world.rest = Default::default();
         self.apply(Change::ForceNewCluster(ForceNewCluster {
-            node_id: "m1".to_string(),
+            node_id: "m1".into(),
             manager_address: "m1:2377".to_string(),
             ..ForceNewCluster::default()
         }));
@@ -388,7 +389,7 @@ impl Model {
         let scan = self.world.state.volume_scans.get("m1").copied().unwrap_or(0);
         let node_id = "m1".to_string();
         self.apply(Change::ReportVolumes(ReportVolumes {
-            node_id,
+            node_id: node_id.into(),
             scan,
             ..ReportVolumes::default()
         }));

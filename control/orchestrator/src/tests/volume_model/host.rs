@@ -88,7 +88,7 @@ impl Model {
     }
 
     pub fn is_member(&self, host: usize) -> bool {
-        let node = self.world.state.nodes.get(&self.hosts[host].node_id);
+        let node = self.world.state.nodes.get(self.hosts[host].node_id.as_str());
         node.is_some_and(|node| !node.has_left)
     }
 
@@ -97,14 +97,14 @@ impl Model {
             return self.hosts[host].running.clear();
         }
         let node_id = self.hosts[host].node_id.clone();
-        if !self.world.state.is_ready(&node_id) {
+        if !self.world.state.is_ready(&node_id.as_str().into()) {
             self.world.set_state(&node_id, NodeState::Ready);
         }
         let released = BTreeSet::from_iter(self.world.state.tasks.keys().cloned());
-        let items = assign(&self.world.state, &node_id, &released);
+        let items = assign(&self.world.state, &node_id.as_str().into(), &released);
         self.hosts[host]
             .running
-            .retain(|id, _| items.tasks.contains_key(id));
+            .retain(|id, _| items.tasks.contains_key(id.as_str()));
         items
             .tasks
             .values()
@@ -137,9 +137,9 @@ impl Model {
                 .iter()
                 .map(|mount| mount.source.clone()),
         );
-        let is_running = self.hosts[host].running.contains_key(&task.id);
+        let is_running = self.hosts[host].running.contains_key(task.id.as_str());
         let state = if task.should_stop() {
-            self.hosts[host].running.remove(&task.id);
+            self.hosts[host].running.remove(task.id.as_str());
             TaskState::Shutdown
         } else if is_running {
             TaskState::Running
@@ -158,7 +158,7 @@ impl Model {
                 let data = self.oracle.start(&user, name, self.hosts[host].data(name));
                 self.hosts[host].disk.entry(name.clone()).or_default().data = Some(data);
             }
-            self.hosts[host].running.insert(task.id.clone(), names);
+            self.hosts[host].running.insert(task.id.to_string(), names);
             TaskState::Running
         };
         if state as i32 > task.observed_state {
@@ -335,7 +335,11 @@ impl Model {
         if status != before {
             let id = item.id.clone();
             let node_id = self.hosts[host].node_id.clone();
-            self.apply(Change::ReportMove(ReportMove { id, node_id, status }));
+            self.apply(Change::ReportMove(ReportMove {
+                id,
+                node_id: node_id.into(),
+                status,
+            }));
         }
     }
 
@@ -372,7 +376,7 @@ impl Model {
     fn report_volumes(&mut self, host: usize, items: &Assignments) {
         let host = &mut self.hosts[host];
         let mut report = ReportVolumes {
-            node_id: host.node_id.clone(),
+            node_id: host.node_id.clone().into(),
             scan: items.volume_scans.values().next().map_or(0, |scan| scan.index),
             ..ReportVolumes::default()
         };

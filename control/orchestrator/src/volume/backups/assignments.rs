@@ -6,7 +6,7 @@ use crate::state::*;
 use crate::volume_data::records::lookup;
 use crate::volume_data::{backup_labels, local_volumes};
 
-pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = Assignments::default();
     let node_jobs = state.volume_jobs.values().filter(|job| job.node_id == node_id);
     for job in node_jobs.filter(|job| job.is_active() && may_start(state, job)) {
@@ -74,7 +74,11 @@ fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment 
         assignment.max_pause = assignment.max_pause.max(backup_labels::max_pause(&service.spec));
         match backup_labels::get(&service.spec, backup_labels::PRE_BACKUP_COMMAND) {
             "" => {}
-            command => drop(assignment.before.insert(service.id.clone(), command.to_string())),
+            command => drop(
+                assignment
+                    .before
+                    .insert(service.id.to_string(), command.to_string()),
+            ),
         }
     }
     assignment

@@ -28,7 +28,7 @@ pub struct Policy<'a> {
 }
 
 impl<'a> Policy<'a> {
-    pub fn for_node(state: &'a ClusterState, node_id: &'a str) -> Policy<'a> {
+    pub fn for_node(state: &'a ClusterState, node_id: &'a NodeId) -> Policy<'a> {
         let mut policy = Policy::default();
         let mut writers = Vec::new();
         let mut cluster_volumes = BTreeMap::new();

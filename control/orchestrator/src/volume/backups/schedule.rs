@@ -28,11 +28,11 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     let Some(repository) = &state.backup_repository else {
         return changes;
     };
-    let mut start = |kind: VolumeJobKind, node_id: &str, volumes: Vec<String>| {
+    let mut start = |kind: VolumeJobKind, node_id: &NodeId, volumes: Vec<String>| {
         Change::StartVolumeJob(VolumeJob {
             id: new_id(),
             kind: kind as i32,
-            node_id: node_id.to_string(),
+            node_id: node_id.clone(),
             volumes,
             ..VolumeJob::default()
         })
@@ -61,7 +61,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         .map_or(repository.since, |at| at.max(repository.since));
     if is_idle && now >= unpruned_since + PRUNE_INTERVAL {
         // Prune on the node that made the newest backup, because that node is known to reach the repository.
-        let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
+        let is_ready = |id: &NodeId| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
         let newest = usable.max_by_key(|record| record.last_backup_at());
@@ -108,7 +108,7 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
 
 /// Returns the reason why the node's data of these volumes must not be backed up. Returns `None` if the data
 /// is valid, and may become the newest backup.
-pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
+pub fn invalid_data_reason(state: &ClusterState, node_id: &NodeId, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
         .filter_map(|name| local_volumes::record(state, node_id, name));
@@ -126,7 +126,7 @@ pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]
 }
 
 /// Checks whether a job may start on these volumes now. Returns the reason if it may not.
-pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+pub fn busy_reason(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Option<String> {
     let moves = state
         .volume_moves
         .values()
@@ -156,7 +156,7 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
 
 /// Returns when the group's next backup is due. If a volume's current generation has no backup yet, one is
 /// due as soon as a task has run on the data.
-pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
+pub fn due_at(state: &ClusterState, node_id: &NodeId, group: &ConsistencyGroup) -> Option<Timestamp> {
     let repository = state.backup_repository.as_ref()?;
     let schedules = schedules(state, group);
     let records = group

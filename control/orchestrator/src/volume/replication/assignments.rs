@@ -7,7 +7,7 @@ use super::lease::key_for;
 use crate::state::ClusterState;
 use crate::volume::moves::peer;
 
-pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = Assignments::default();
     for replication in state
         .volume_replications
@@ -21,7 +21,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
         ));
     }
     for lease in state.volume_leases.values() {
-        let is_node = |id: &String| id == node_id;
+        let is_node = |id: &NodeId| id == node_id;
         if lease.node_id == node_id {
             let address = |id| {
                 state
@@ -35,7 +35,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
                 witnesses: lease
                     .witnesses
                     .iter()
-                    .map(|id| (id.clone(), address(id)))
+                    .map(|id| (id.to_string(), address(id)))
                     .collect(),
                 is_lost: lease.is_lost,
                 is_reported: lease.is_armed,

@@ -13,7 +13,7 @@ use crate::volume_data::records::{candidates, lookup};
 /// Returns the complete standby copies of the node's `volumes`, newest first.
 pub fn complete_standbys<'a>(
     state: &'a ClusterState,
-    node_id: &str,
+    node_id: &NodeId,
     volumes: &[String],
 ) -> Vec<&'a VolumeReplication> {
     let all = state
@@ -29,7 +29,7 @@ pub fn complete_standbys<'a>(
 
 /// Whether the node can still provide the data of these volumes, in which case no standby may take over. A
 /// node that cannot run tasks does not count, because its disk may have failed.
-pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool {
+pub fn has_source(state: &ClusterState, node_id: &NodeId, names: &[String]) -> bool {
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names
         .iter()
@@ -42,7 +42,7 @@ pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool
 /// Returns the standby copies that hold the newest known data of one of the node's volumes.
 fn needed_standbys<'a>(
     state: &'a ClusterState,
-    node_id: &'a str,
+    node_id: &'a NodeId,
 ) -> impl Iterator<Item = &'a VolumeReplication> {
     let replications = state
         .volume_replications
@@ -57,13 +57,13 @@ fn needed_standbys<'a>(
     })
 }
 
-fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a str) -> impl Iterator<Item = &'a VolumeRecord> {
+fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> impl Iterator<Item = &'a VolumeRecord> {
     let records = state.volumes.by(By::Node, node_id).map(|record| &**record);
     records.filter(move |record| record.node_id == node_id && record.has_data())
 }
 
 /// Returns advice on how to recover a volume of the node, if its host has rejoined with the data.
-fn rejoin_advice(state: &ClusterState, node_id: &str) -> Option<String> {
+fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<String> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
         let volume = candidates::reference(state, record);
@@ -76,7 +76,7 @@ fn rejoin_advice(state: &ClusterState, node_id: &str) -> Option<String> {
 }
 
 /// Returns advice for users on how to recover while a node with data is down.
-pub fn recovery_advice(state: &ClusterState, node_id: &str) -> String {
+pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> String {
     let name = candidates::node_reference(state, node_id);
     if let Some(advice) = rejoin_advice(state, node_id) {
         return advice;
@@ -110,7 +110,7 @@ pub fn recovery_advice(state: &ClusterState, node_id: &str) -> String {
 ///
 /// # Errors
 /// No standby can take over now. The message is user-facing.
-pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Result<VolumeMove, String> {
+pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Result<VolumeMove, String> {
     if has_source(state, node_id, volumes) {
         let name = state.name_of_node(node_id);
         return Err(format!(
@@ -162,14 +162,18 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
 }
 
 /// Returns the failover in progress that moves one of these volumes away from the node, if any.
-pub fn in_progress<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
+pub fn in_progress<'a>(
+    state: &'a ClusterState,
+    node_id: &NodeId,
+    volumes: &[String],
+) -> Option<&'a VolumeMove> {
     for_volumes(state, node_id, volumes).find(|volume_move| !volume_move.phase().is_decided())
 }
 
 /// Returns all failovers of any of these volumes away from the node.
 pub fn for_volumes<'a>(
     state: &'a ClusterState,
-    node_id: &str,
+    node_id: &NodeId,
     volumes: &[String],
 ) -> impl Iterator<Item = &'a VolumeMove> {
     let all = state.volume_moves.values().map(|volume_move| &**volume_move);
@@ -198,7 +202,7 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
 
 /// Checks whether the node may be removed, and returns the reason if not. Removal is refused if the node's
 /// tasks would start elsewhere without their data although a standby copy exists.
-pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
+pub fn failed_removal_precondition(state: &ClusterState, node_id: &NodeId) -> Option<String> {
     // Count a standby copy even if its node is down, because that node may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {
         replication.is_complete()

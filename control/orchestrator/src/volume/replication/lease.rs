@@ -98,7 +98,7 @@ pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, volume_move: &V
 }
 
 /// Derives the key for the messages between the lease's node and one witness.
-pub fn key_for(terms: &LeaseTerms, witness_id: &str) -> String {
+pub fn key_for(terms: &LeaseTerms, witness_id: &NodeId) -> String {
     hex::encode(digest(&format!("{}/{witness_id}", terms.key)))
 }
 
@@ -107,7 +107,7 @@ fn next_epoch(
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,
     timeout: Nanos,
-    witnesses: Vec<String>,
+    witnesses: Vec<NodeId>,
     new_id: &mut dyn FnMut() -> String,
 ) -> Option<VolumeLease> {
     let is_up_to_date = |lease: &VolumeLease| {
@@ -128,7 +128,7 @@ fn next_epoch(
             after: timeout,
             key,
         },
-        node_id: group.node_id.to_string(),
+        node_id: group.node_id.clone(),
         witnesses,
         ..VolumeLease::default()
     })
@@ -144,7 +144,7 @@ fn choose_witnesses(
     state: &ClusterState,
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,
-) -> Option<Vec<String>> {
+) -> Option<Vec<NodeId>> {
     let others = state
         .nodes
         .values()
@@ -166,7 +166,7 @@ fn choose_witnesses(
     } else {
         2
     };
-    let mut chosen: Vec<String> = nodes.get(..count)?.iter().map(|node| node.id.clone()).collect();
+    let mut chosen: Vec<NodeId> = nodes.get(..count)?.iter().map(|node| node.id.clone()).collect();
     chosen.sort();
     Some(chosen)
 }

@@ -63,11 +63,11 @@ fn reconcile_group(
     plan: &mut PlanReplication,
 ) {
     let replications = group.replications(state);
-    let desired = |id: String, to: &str| VolumeReplication {
+    let desired = |id: String, to: &NodeId| VolumeReplication {
         id,
         volumes: group.volumes.clone(),
-        from: group.node_id.to_string(),
-        to: to.to_string(),
+        from: group.node_id.clone(),
+        to: to.clone(),
         interval: settings.interval,
         max_pause: settings.max_pause,
         ..VolumeReplication::default()

@@ -15,7 +15,7 @@ use crate::volume_data::local_volumes;
 /// A group of volumes on one node that are replicated together. Volumes are grouped if one task mounts
 /// several of them.
 pub struct ConsistencyGroup<'a> {
-    pub node_id: &'a str,
+    pub node_id: &'a NodeId,
     /// The volume names, sorted.
     pub volumes: Vec<String>,
     pub linked: MoveGroup<'a>,
@@ -56,13 +56,13 @@ pub fn all_groups(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
         .values()
         .filter(|task| !task.spec.container.mounts.is_empty());
     let tasks = tasks.filter(|task| !local_volumes::task_volumes(state, task).is_empty());
-    let nodes: BTreeSet<&String> = tasks.map(|task| local_volumes::node_with_data(task)).collect();
+    let nodes: BTreeSet<&NodeId> = tasks.map(|task| local_volumes::node_with_data(task)).collect();
     let nodes = nodes.into_iter().filter(|id| state.nodes.contains_key(*id));
     nodes.flat_map(|id| groups_on_node(state, id)).collect()
 }
 
 /// Returns the consistency groups of one node.
-pub fn groups_on_node<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
+pub fn groups_on_node<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> Vec<ConsistencyGroup<'a>> {
     let users = VolumeUsers::on_node(state, node_id);
     let mut groups = Vec::<ConsistencyGroup>::new();
     for volume in users.volumes().into_iter().map(str::to_string) {
@@ -134,7 +134,7 @@ impl ConsistencyGroup<'_> {
     }
 }
 
-fn settings(state: &ClusterState, node_id: &str, linked: &MoveGroup) -> Result<Settings, Exclusion> {
+fn settings(state: &ClusterState, node_id: &NodeId, linked: &MoveGroup) -> Result<Settings, Exclusion> {
     let tasks = linked.tasks().iter().filter(|task| !task.id.is_empty());
     let users: Vec<(&Service, &Task)> = tasks
         .filter_map(|task| Some((&**state.services.get(&task.service_id)?, &**task)))
@@ -177,7 +177,7 @@ fn settings(state: &ClusterState, node_id: &str, linked: &MoveGroup) -> Result<S
 
 fn failed_precondition(
     state: &ClusterState,
-    node_id: &str,
+    node_id: &NodeId,
     linked: &MoveGroup,
     users: &[(&Service, &Task)],
 ) -> Option<String> {

@@ -8,7 +8,7 @@ use super::group::VolumeGroup;
 use super::{candidates, lookup};
 use crate::state::{By, ClusterState};
 
-pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = Assignments::default();
     if let Some(&index) = state.volume_scans.get(node_id) {
         assignments.put(VolumeScanAssignment { index });

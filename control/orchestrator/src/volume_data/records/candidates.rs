@@ -47,7 +47,7 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
             at,
         });
     };
-    let on_node = |node_id: &str| format!("node:{}", node_reference(state, node_id));
+    let on_node = |node_id: &NodeId| format!("node:{}", node_reference(state, node_id));
     let local_description = match record.state() {
         _ if !state.may_run(&record.node_id) => None,
         VolumeState::Missing | VolumeState::Unreadable => None,
@@ -92,7 +92,7 @@ pub fn reference<'a>(state: &ClusterState, record: &'a VolumeRecord) -> &'a str 
 }
 
 /// The node's host name if that is unique, else its id.
-pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {
+pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> &'a str {
     let name = state.name_of_node(node_id);
     let mut others = state.nodes.keys().filter(|id| *id != node_id);
     if others.any(|id| state.name_of_node(id) == name) {

@@ -21,9 +21,9 @@ pub enum Decision<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reason<'a> {
     /// The record may be outdated, and the given node has not reported its volumes yet.
-    Unscanned(&'a str),
+    Unscanned(&'a NodeId),
     /// The given node has a newer generation of the volume than the record.
-    NewerOn(&'a str),
+    NewerOn(&'a NodeId),
     /// The tasks also need the given volume, which is on another node.
     Split(&'a VolumeRecord),
     /// The data is unavailable, and a user must choose what replaces it.
@@ -68,8 +68,8 @@ pub fn decide<'a>(group: &VolumeGroup<'a>) -> Decision<'a> {
 }
 
 /// Returns a node that is not down and has not reported its volumes yet.
-pub fn pending_scan(state: &ClusterState) -> Option<&str> {
-    let mut nodes = state.volume_scans.keys().map(String::as_str);
+pub fn pending_scan(state: &ClusterState) -> Option<&NodeId> {
+    let mut nodes = state.volume_scans.keys();
     nodes.find(|node_id| state.may_run(node_id))
 }
 

@@ -107,7 +107,7 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option
 
 /// Returns the node's volume called `name`. If there is none, returns a lost volume of that name from an
 /// earlier node with the same host name.
-fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+fn host_volume<'a>(state: &'a ClusterState, node_id: &NodeId, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local_volumes::record(state, node_id, name).or_else(|| {
         local_volumes::named(state, name)
@@ -116,7 +116,7 @@ fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option
 }
 
 /// Whether the task's constraints allow the node. True for a node that was removed.
-pub fn allows(state: &ClusterState, task: &Task, node_id: &str) -> bool {
+pub fn allows(state: &ClusterState, task: &Task, node_id: &NodeId) -> bool {
     let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
     let node = state.nodes.get(node_id);
     node.is_none_or(|node| constraint::first_unmet(texts, node).is_none())
@@ -157,7 +157,7 @@ pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl
 }
 
 /// Whether the volume has moved away from `node_id`, but a task that uses it is still supposed to run there.
-pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
+pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &NodeId) -> bool {
     let mut tasks = local_volumes::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
         && tasks.any(|task| should_run(task) && record.users.contains(&local_volumes::user_of(task)))

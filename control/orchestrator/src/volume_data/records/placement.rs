@@ -16,7 +16,7 @@ pub struct DataPlacement<'a> {
     /// history of its slot does.
     pub is_recorded: bool,
     /// The only node that may run the task.
-    pub node_id: Option<&'a str>,
+    pub node_id: Option<&'a NodeId>,
     /// A user-facing reason if no node may run the task now.
     pub blocked: Option<String>,
     /// The nodes that must not get the task.
@@ -32,7 +32,7 @@ impl<'a> DataPlacement<'a> {
         let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record));
         let mut placement = DataPlacement {
             is_recorded: !group.volumes.is_empty(),
-            node_id: pinned.map(|record| record.node_id.as_str()),
+            node_id: pinned.map(|record| &record.node_id),
             blocked: None,
             exclusions: local_volumes::excluded_nodes(state, task),
         };
@@ -48,7 +48,7 @@ impl<'a> DataPlacement<'a> {
         placement
     }
 
-    pub fn allows(&self, node_id: &str) -> bool {
+    pub fn allows(&self, node_id: &NodeId) -> bool {
         self.blocked.is_none()
             && self.node_id.is_none_or(|pinned| pinned == node_id)
             && self

@@ -80,7 +80,7 @@ impl<'a> Driver<'a> {
             // A new manager syncs the state directory when it writes `node.json`.
             disk::sync_parent_dir(&dir)?;
         }
-        let (mut log, mut machine, past, _) = store.open(&dir, "swarm", "node", 1).await?;
+        let (mut log, mut machine, past, _) = store.open(&dir, "swarm", &"node".into(), 1).await?;
         StorageHelper::new(&mut log, &mut machine)
             .get_initial_state()
             .await?;

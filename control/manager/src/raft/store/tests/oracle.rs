@@ -118,7 +118,7 @@ impl Leaders {
         let log_id = LogId::new(leader, previous.map_or(0, |id| id.index + 1));
         let command = Command {
             change: Some(Change::CreateNetwork(CreateNetwork {
-                id: "n".repeat(size),
+                id: "n".repeat(size).into(),
                 ..Default::default()
             })),
             request_id: Some(RequestId {
