@@ -55,7 +55,8 @@ pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
     in_place(|| replace(path, &bytes))
 }
 
-/// Renames a damaged file for later analysis, replacing an earlier one. Returns the new path.
+/// Renames a damaged file to keep it for analysis, and overwrites any copy that was kept earlier. Returns the
+/// new path.
 ///
 /// # Errors
 /// If the rename fails, the file stays where it is.

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use crate::file_error::default_if_not_found;
 use crate::remove_tree::remove_tree;
 
-/// The system calls that this module needs. No method syncs anything unless its description says so.
+/// The system calls that this module needs. A method syncs only if its documentation says so.
 pub trait Disk: Send + Sync {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Returns the size of a file in bytes. For a directory, the result is meaningless.

@@ -18,8 +18,8 @@ use crate::file_error::{default_if_not_found, if_found};
 struct Level {
     /// The directory's device and inode number.
     id: (u64, u64),
-    /// The subdirectories that have not been removed yet. If the walk is inside one of them, that one is last
-    /// in the list.
+    /// The subdirectories that have not been removed yet. The subdirectory that is currently being removed
+    /// comes last.
     subdirs: Vec<CString>,
 }
 

@@ -70,7 +70,7 @@ pub async fn respond(
 }
 
 /// Whether the question uses name compression. A compressed name in the question can only point into the
-/// header. Hickory would copy that pointer into the response, whose header differs.
+/// header. Hickory would copy that pointer into the response, where it would point at different bytes.
 fn has_compressed_question(request: &Request) -> bool {
     let mut queries = request.queries.queries().iter();
     !queries.all(|query| {

@@ -24,7 +24,7 @@ use crate::table::{ContainerResolver, Table};
 pub enum Origin {
     /// The client is the source address of each query.
     Source,
-    /// The listener is inside one container, so all queries come from that container. The channel has the
+    /// The listener is inside one container, so all queries come from that container. The channel holds the
     /// container's key in the table.
     Container(watch::Receiver<IpAddr>),
 }
@@ -77,7 +77,8 @@ struct Relay {
 }
 
 impl Relay {
-    /// Returns the reply, after the observer has admitted its addresses.
+    /// Builds the reply. First passes the resolved addresses to the observer, so that the data plane can
+    /// allow connections to them.
     fn reply(&self, request: &Request, response: &Message) -> Vec<u8> {
         let Some(observer) = &self.observer else {
             return request.relay(response);
@@ -137,7 +138,8 @@ impl Service {
                 if let Some(observer) = &self.observer {
                     observer.on_denied(client, &name_text(request.query()));
                 }
-                // musl would end its search at REFUSED (cilium/cilium#11034).
+                // Reply with NXDOMAIN, because musl stops trying its search domains after REFUSED
+                // (cilium/cilium#11034).
                 return Resolution::Reply(request.empty_reply(ResponseCode::NXDomain));
             }
             Action::Forward(request) => request,

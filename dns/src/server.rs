@@ -113,7 +113,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Serves sockets that only one container reaches, until [`Server::stop`]. `client` is that container's
+    /// Serves sockets that only one container can reach, until [`Server::stop`]. `client` is that container's
     /// key in the table.
     pub async fn serve_container(self, sockets: Sockets, client: watch::Receiver<IpAddr>) {
         self.serve(sockets, Origin::Container(client)).await;

@@ -59,12 +59,12 @@ pub struct Zone {
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Maps each address to its name, without the network suffix.
     pub reverse: BTreeMap<IpAddr, String>,
-    /// The addresses of tasks that are still starting and may not listen yet, by the names in `names`. Tasks
-    /// of the same service always get these addresses, to find their peers. Other clients get them only if
-    /// the name has no other address, so that a rolling update loses no request.
+    /// The addresses of tasks that are still starting and may not be listening yet, with the same keys as
+    /// `names`. Tasks of the same service always get these addresses, to find their peers. Other clients get
+    /// them only if the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
-    /// On an isolated network, the identities that may see each address. Everybody sees an address that has no
-    /// entry.
+    /// On an isolated network, the identities that may see each address. An address without an entry is
+    /// visible to all clients.
     pub audiences: BTreeMap<IpAddr, Arc<BTreeSet<u64>>>,
 }
 

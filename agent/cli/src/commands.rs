@@ -266,8 +266,8 @@ fn is_hidden(command: &clap::Command, matches: &ArgMatches) -> bool {
     chosen.is_some_and(|(command, matches)| command.is_hide_set() || is_hidden(command, matches))
 }
 
-/// Selects the agent that this process sends its requests to. Fails if that agent is remote, but the command
-/// works on this host's files or services. `skep agent` and the hidden commands ignore Docker's contexts,
+/// Selects the agent that this process sends its requests to. Fails if that agent is remote and the command
+/// needs this host's files or services. `skep agent` and the hidden commands ignore Docker's contexts,
 /// because programs start them, not users.
 fn select_host(cli: &Cli, is_hidden: bool) -> anyhow::Result<()> {
     if is_hidden || matches!(cli.command, Command::Agent(_)) {

@@ -134,8 +134,8 @@ fn context_host(dir: &Path, name: &str) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// Reads one of the docker CLI's JSON files. As in Docker, a file has no settings if it is missing, empty or
-/// belongs to another user.
+/// Reads one of the docker CLI's JSON files. As in Docker, a missing or empty file, or one that the user may
+/// not read, counts as having no settings.
 fn read_json(path: &Path) -> anyhow::Result<Value> {
     let absent = [
         ErrorKind::NotFound,

@@ -1,5 +1,5 @@
-//! The pure steps of a deployment: read the project, translate it, compare it with the swarm, and judge the
-//! progress of each service.
+//! The pure steps of a deployment: read the project, translate it, compare it with the swarm, and evaluate
+//! the progress of each service.
 
 pub mod diff;
 pub mod image;

@@ -27,8 +27,8 @@ type Reasons = BTreeMap<String, Vec<String>>;
 /// Deploys the project, and waits until its services run and its jobs have completed.
 ///
 /// # Errors
-/// The project cannot work in a swarm, a build or a request fails, or a service does not come up. The
-/// services that were deployed until then stay, and the command can be run again.
+/// The project cannot work in a swarm, a build or a request fails, or a service does not come up. Services
+/// that were already deployed stay in place, and the command can be run again.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let compose = Compose::new(options);
     let mut report = Report::default();
@@ -176,7 +176,8 @@ async fn plan(
         if labels::flag(&service.spec.labels, local_image::LABEL) != Some(true) {
             let container = &mut service.spec.task.container;
             container.registry_auth = logins.header(&container.image)?;
-            // The API does not return the stored login, which may have expired.
+            // A login always causes an update. The stored login may have expired, and the API does not return
+            // it for comparison.
             reasons.extend(
                 container
                     .registry_auth
@@ -225,7 +226,8 @@ async fn resolve_image(
     }
 }
 
-/// Stores the project's secrets and configs, and puts the ids of all of them into the specs.
+/// Stores the project's secrets and configs, and fills in the ids of all referenced secrets and configs in
+/// the specs.
 async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> anyhow::Result<()> {
     let mut ids = BTreeMap::new();
     for (key @ (kind, name), spec) in &stack.payloads {

@@ -1,6 +1,8 @@
-//! Creates and updates each service as soon as its dependencies allow it, and shows the progress of all.
+//! Creates and updates each service as soon as its dependencies allow it, and shows the progress of all
+//! services.
 //!
-//! Progress goes to standard error, because a closed standard output ends the program with the exit code 0.
+//! Progress goes to standard error, because a write to a closed standard output would end the program with
+//! exit code 0 in the middle of the rollout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use crate::io::manager;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A service whose step has been sent.
+/// A service whose step has started, and whose progress is being tracked.
 struct Tracked {
     progress: Progress,
     phase: Phase,
@@ -33,7 +35,8 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// Reads the services last. Otherwise the old tasks after a rollback would look like the new ones.
+    /// Reads the tasks before the services. In the other order, a rollback between the two reads would go
+    /// unnoticed, and the old tasks would look like the new ones.
     async fn read(stack: &str) -> anyhow::Result<Self> {
         Ok(Self {
             tasks: manager::tasks(stack).await?,
@@ -115,7 +118,7 @@ async fn track<'a>(
     }
 }
 
-/// Records since when a job's update waits for an earlier run. Fails once it has waited for `timeout`.
+/// Records when a job's update began to wait for an earlier run. Fails if the wait reaches `timeout`.
 fn record_wait<'a>(
     waiting: &mut BTreeMap<&'a str, Duration>,
     name: &'a str,
@@ -158,7 +161,7 @@ async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
     if let Some(task) = &failure.task {
         text += &format!("\ntask {}: {}", task.id, task_error(task));
     }
-    // A task that was rejected or has no node has no container.
+    // A rejected or unscheduled task has no container, and so no log.
     if let Some(task) = failure
         .task
         .filter(|task| task.status.state != "rejected" && !task.node_id.is_empty())
@@ -171,8 +174,8 @@ async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
     anyhow!("{text}\nSee 'skep explain {}'.", spec.name)
 }
 
-/// Removes the constraints that have brought services to their existing volumes, because they would prevent
-/// a move. This replaces no task. A job keeps its constraint until its next run.
+/// Removes the constraints that pinned services to their existing volumes, because they would block a later
+/// volume move. The update restarts no task. A job keeps its constraint until its next run.
 async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<()> {
     for step in steps.iter().filter(|step| !is_job(&step.service.spec)) {
         let Some(pin) = &step.service.volume_pin else {

@@ -76,7 +76,7 @@ async fn watch_settings(
         tokio::select! {
             () = serve_dashboard(current.clone(), &certificates, api, status) => {}
             ended = ended => if ended {
-                // The manager has stopped. The caller cancels this future when it sees that.
+                // The manager has stopped. The caller cancels this future when it notices the stop.
                 return std::future::pending().await;
             },
         }

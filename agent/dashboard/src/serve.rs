@@ -54,8 +54,8 @@ pub struct Settings {
 }
 
 /// # Errors
-/// Fails if the port is in use, for example. Binding to an address that this host does not have yet succeeds,
-/// because floating IPs move between hosts.
+/// Fails if the port is in use, for example. The address need not be on this host yet, because floating IPs
+/// move between hosts.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -136,8 +136,8 @@ async fn serve_connection(
     }
 }
 
-/// Runs a connection. When it expires, `close` starts a graceful shutdown. A browser that is still loading
-/// the page then reconnects.
+/// Serves a connection. When the connection expires, `close` starts a graceful shutdown. A browser that is
+/// still loading the page then reconnects.
 async fn run<C: Future>(
     connection: C,
     permit: &ConnectionPermit,

@@ -215,8 +215,8 @@ impl Engine {
         })
     }
 
-    /// Makes the Engine discover the volume plugins that registered through a file. It lists volumes, because
-    /// that uses every plugin, and the Engine loads a plugin on first use.
+    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads a plugin
+    /// on first use, so this function lists the volumes, which uses every plugin.
     ///
     /// The Engine discovers network drivers at the same time, including Skep's. A stale plugin file then does
     /// not delay later list calls.
@@ -547,8 +547,8 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
 }
 
 /// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go
-/// `Describe`). Always adds the overlay driver. The Engine knows that driver only under Skep's name, and
-/// lists it only once it has a network.
+/// `Describe`). Always adds the `overlay` driver, because the Engine knows it only as `skep`, and lists it
+/// only after a network has used it.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),

@@ -20,7 +20,7 @@ use crate::core::userns_remap::UsernsRemap;
 pub type FileMount = (PathBuf, String);
 
 /// The two root directories for task files: one on disk and one in memory. Each task has a subdirectory in
-/// both, named by its id.
+/// both, named after the task's id.
 #[derive(Clone, Debug)]
 pub struct TaskFiles {
     disk: PathBuf,

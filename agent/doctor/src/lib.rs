@@ -178,7 +178,7 @@ async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
 /// Returns the ports that must be open. A host that is not in a swarm is treated as a future manager.
 fn required_ports(member: Option<&MemberInfo>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
-    // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.
+    // Only IPv4 rules are read. In an IPv6 swarm, the agent's connectivity tests report closed ports instead.
     if member.is_some_and(|member| member.address.is_ipv6()) {
         return ports;
     }

@@ -36,8 +36,8 @@ pub fn socket_path(api_socket: &Path) -> PathBuf {
     api_socket.with_file_name("passing.sock")
 }
 
-/// Applies `table` on this host, also after a reboot. `own` is this host's address in the table. Returns
-/// warnings for the user.
+/// Applies `table` on this host, and stores it so that it survives a reboot. `own` is this host's address in
+/// the table. Returns warnings for the user.
 ///
 /// # Errors
 /// Fails if the table is invalid, the agent does not respond, or the rules cannot be applied.

@@ -35,12 +35,12 @@ use crate::stats::disks;
 pub mod core;
 mod io;
 
-/// The poll interval is the alert delay divided by this, within the limits below. The alert delay is how long
-/// an issue must last before an alert is sent.
+/// The poll interval is `alert delay / POLL_INTERVAL_DIVISOR`, clamped to the limits below. The alert delay
+/// is how long an issue must last before an alert is sent.
 const POLL_INTERVAL_DIVISOR: u32 = 24;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval for polling all nodes' disks is the alert delay divided by this, up to the limit below.
+/// All nodes' disks are polled every `alert delay / DISK_POLL_INTERVAL_DIVISOR`, capped at the limit below.
 const DISK_POLL_INTERVAL_DIVISOR: u32 = 2;
 const MAX_DISK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Max nodes queried concurrently.

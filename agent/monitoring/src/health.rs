@@ -28,7 +28,7 @@ pub struct Cache {
 /// Gathers the facts that every manager has. Disks are not measured. `now` is in Unix seconds.
 pub fn gather_facts(manager: &Manager, state: &ClusterState, cache: &mut Cache, now: i64) -> Observations {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
-    // Without a gateway no certificate is in use, so none can cause a health issue.
+    // Without a gateway, certificates are unused and cannot cause health issues.
     let inventory = gateway(state).map_or_else(Inventory::default, |_| {
         read_inventory(state, &mut cache.certificates)
     });
@@ -71,8 +71,8 @@ pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     [find(state, facts), recorded_issues(state)].concat()
 }
 
-/// Converts the health issues to findings for the local node. Omits issues about that node and its disks,
-/// because the node itself has newer details.
+/// Converts the health issues to findings for the local node. Omits issues about the local node and its
+/// disks, because the node has more recent data about itself.
 pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &str) -> Vec<Finding> {
     issues.retain(|issue| !issue.matches("node", local_id) && !issue.matches("disk-full", local_id));
     let findings = issues.into_iter().map(|issue| issue.finding);

@@ -39,8 +39,8 @@ fn settings(desired: &DesiredState) -> Option<MetricsAssignment> {
     desired.assignments.swarm.as_ref()?.metrics.clone()
 }
 
-/// Follows the swarm's setting until the future is dropped. Calls `set_error` with the reason why the
-/// listener is down, or with `None` once it is up or switched off.
+/// Starts and stops the listener as the swarm's setting changes, until the future is dropped. Calls
+/// `set_error` with the reason why the listener is down, or with `None` once it is up or switched off.
 pub async fn run(
     host_context: HostContext,
     context: NodeContext,

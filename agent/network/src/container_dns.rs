@@ -24,7 +24,8 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// Limits the concurrent `nft` processes. After a restart of the agent, all containers need one at once.
+/// Limits the concurrent `nft` processes. After a restart of the agent, every container needs an `nft` run at
+/// the same time.
 const MAX_CONCURRENT_REDIRECTS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,7 +29,8 @@ pub struct DenyListWriter {
 }
 
 impl DenyListWriter {
-    /// Updates the eBPF maps. Blocks. After an error, the next call compares the whole list.
+    /// Updates the eBPF maps. This call blocks. After an error, the next call compares the whole list with
+    /// the maps.
     pub fn sync_maps(&mut self, datapath: &mut Datapath, rules: &DenyRules) -> Result<(), DatapathError> {
         if self.maps.as_ref() == Some(rules) {
             return Ok(());
@@ -57,8 +58,8 @@ impl DenyListWriter {
         Ok(())
     }
 
-    /// Returns a future that keeps the firewall table up to date. It runs beside the reconciler's updates,
-    /// because loading a long list takes seconds.
+    /// Returns a future that keeps the firewall table up to date. The future runs concurrently with the
+    /// reconciler's updates, because loading a long list takes seconds.
     pub fn maintain_table(&self) -> impl Future<Output = Infallible> + use<> {
         let mut tables = self.table.subscribe();
         let problem = self.problem.clone();

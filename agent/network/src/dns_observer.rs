@@ -1,5 +1,5 @@
-//! Connects the DNS server to network policy. Admits the addresses of allowed names in the data plane, and
-//! passes resolved and denied names on to `skep flows`.
+//! Connects the DNS server to network policy. When an allowed name is resolved, tells the data plane to allow
+//! its addresses. Also passes resolved and denied names on to `skep flows`.
 
 use std::error::Error;
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ impl DnsObserver {
 
     fn publish(&self, event: impl FnOnce() -> DnsEvent) {
         if self.events.receiver_count() > 0 {
-            // A send fails only if the last reader has just gone.
+            // A send fails only if the last reader was just dropped.
             drop(self.events.send(event()));
         }
     }

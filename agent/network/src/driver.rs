@@ -43,8 +43,8 @@ use crate::{DesiredNetworkState, container_dns, default_routes, tunnel};
 /// after the driver.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest time that a container's network namespace outlives the container. If the namespace still
-/// exists after this time, the container is still running.
+/// The max time that a network namespace exists after its container has exited. If the namespace still exists
+/// after this time, the container is still running.
 const NAMESPACE_TEARDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -547,10 +547,11 @@ impl Driver {
             .get_mut(&request.endpoint_id)
             .ok_or_else(unknown)?;
         let joined = endpoint.joined.as_ref().ok_or_else(unknown)?;
-        // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching
-        // the loopback.
+        // Lets connections to 127.0.0.1 reach the container. This is safe, because the firewall blocks
+        // packets from the container to the node's loopback.
         sysctl::route_localnet(&joined.host_name, true)?;
-        // Docker may repeat the call. The bindings of a running container never change.
+        // Docker may repeat this call. A repeated call reserves nothing, because the bindings of a running
+        // container never change.
         if endpoint.ports.is_empty() {
             let previous = state.previous_ports.get(&joined.sandbox_key);
             let port_request = PortRequest {

@@ -18,7 +18,8 @@ pub struct EgressIpv6 {
 
 impl EgressIpv6 {
     /// Turns on IPv6 forwarding and adds missing routes. Does nothing if no container needs IPv6 access to
-    /// the outside. With `full`, also repairs neighbour entries and sysctls, whose changes cause no event.
+    /// the outside. With `full`, also repairs neighbour entries and sysctls, which can change without a
+    /// netlink event.
     pub async fn sync(
         &mut self,
         links: &Links,

@@ -3,9 +3,9 @@
 //! firewalld zone of its interfaces, and turns `ip_forward` on. `reconciler.rs` restores the nftables table.
 //!
 //! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly,
-//! because nothing reports a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow
-//! on a busy machine. They run in this separate task, so that they do not delay the network reconciler's
-//! handling of dead nodes.
+//! because it gets no event when dockerd creates a chain or when iptables-legacy changes a rule. Firewall
+//! commands are slow on a busy machine. They run in this separate task, so that they do not delay the network
+//! reconciler's handling of dead nodes.
 
 use std::future::pending;
 use std::io;

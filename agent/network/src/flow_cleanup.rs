@@ -87,7 +87,7 @@ async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, NetworkError> {
     let tables = tables.clone();
     let result = spawn_blocking(move || operation(&tables)).await;
-    // The thread fails to return only if the runtime is shutting down.
+    // Joining the blocking thread fails only if the runtime is shutting down.
     result.map_err(|_| NetworkError::Stopped)?
 }
 

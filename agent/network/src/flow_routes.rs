@@ -19,8 +19,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// The pause after a round of announcements is at least this multiple of the round's duration, because a
 /// round reads all flows.
 const PAUSE_FACTOR: u32 = 4;
-/// The delay after which a round of announcements is repeated, if a change triggered it. Other nodes may have
-/// applied the change later than this node.
+/// A round of announcements that a change triggered is repeated after this delay, because other nodes may
+/// apply the change later than this node.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs a round of announcements after each update of `routes`, forever. `problem` is set while rounds fail.
@@ -30,7 +30,7 @@ pub async fn maintain(
 ) -> Infallible {
     let problem = &problem;
     run(routes, |routes| async move {
-        // The thread fails to return only if the runtime is shutting down.
+        // Joining the blocking thread fails only if the runtime is shutting down.
         let Ok(result) = spawn_blocking(move || round(&routes)).await else {
             return;
         };

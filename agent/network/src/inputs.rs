@@ -42,7 +42,7 @@ pub struct NetworkConfig {
     pub identity: watch::Receiver<Identity>,
 }
 
-/// The desired state of the network, derived from [`crate::core::desired::DesiredState`].
+/// The desired state of this node's network. `agent/node/src/member/network.rs` builds it.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredNetworkState {
     pub assignments: Arc<Assignments>,

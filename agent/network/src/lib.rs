@@ -163,7 +163,7 @@ impl Network {
     }
 
     /// Whether this node reaches no other node: each is either marked as dead or does not respond to probes.
-    /// Checking the marks is not enough, because an isolated node never marks others as dead.
+    /// The dead marks alone are not enough, because an isolated node never marks others as dead.
     pub fn is_isolated(&self) -> bool {
         let (alive, faults) = (
             self.probe.alive.borrow().clone(),
@@ -201,7 +201,7 @@ impl Network {
         self.reports.other_addresses.clone()
     }
 
-    /// The result of the test whether packets with another node's source address reach this node.
+    /// The result of testing whether packets with another node's source address reach this node.
     pub fn spoof_test(&self) -> watch::Receiver<DsrStatus> {
         self.spoof_test.clone()
     }

@@ -60,14 +60,14 @@ use crate::teardown::remove_host_objects;
 use crate::tunnel::State;
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError, external_dns, flow_cleanup, flow_routes};
 
-/// How often the network is updated even if nothing is known to have changed. These updates retry what has
-/// failed, and find unreported changes.
+/// How often the network is updated even if nothing is known to have changed. These updates retry failed
+/// steps, and detect changes that cause no event.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly
 /// from Skep itself.
 const LINK_DEBOUNCE: Duration = Duration::from_millis(100);
-/// After an interface change, the next update waits this multiple of the last update's duration. An update is
-/// slow on a node with hundreds of containers.
+/// After an interface change, the next update waits this multiple of the last update's duration, because an
+/// update is slow on a node with hundreds of containers.
 const LINK_DEBOUNCE_FACTOR: u32 = 10;
 
 #[derive(Debug)]
@@ -400,7 +400,8 @@ impl NetworkReconciler {
             Ok(None) => {}
             Ok(Some(host)) => {
                 problems.extend(port_forwarding::mesh::adapt(&mut built.tables.published, &host));
-                // Hosts that are still in Swarm forward their clients with their own address.
+                // Exempt the migration's hosts from bans. Hosts that are still in Swarm masquerade the
+                // clients that they forward, so a ban on such a host would block all of its clients.
                 let hosts = host.table.hosts.iter().filter(|_| !bans.list.is_empty());
                 bans.exempt
                     .extend(hosts.map(|host| ipnet::IpNet::from(IpAddr::V4(*host))));
@@ -492,8 +493,8 @@ impl NetworkReconciler {
         Ok(())
     }
 
-    /// Announces to other nodes which local tasks have ended. This is urgent, because until then they keep
-    /// sending traffic to these tasks.
+    /// Announces to other nodes which local tasks have ended. This is urgent, because the other nodes
+    /// otherwise keep sending traffic to these tasks.
     fn publish_ended_tasks(&self, desired: &DesiredNetworkState) {
         self.sinks.probe_input.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended_tasks;

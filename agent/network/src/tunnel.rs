@@ -172,8 +172,8 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(problem_message(&error));
-                // Keep the peers' previous tunnel addresses, so that packets wait for the device and take no
-                // other path.
+                // Keep the peers' previous tunnel addresses, so that packets are still sent only to the
+                // tunnel while the device is down.
                 state.addresses = before.addresses;
             }
         }

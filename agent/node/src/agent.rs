@@ -41,8 +41,8 @@ use crate::state::AgentContext;
 /// How long the agent waits for the node's network before it reports readiness to systemd. It waits only if
 /// Docker is already running, as during `systemctl restart skep`.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long shutdown waits for other nodes to take over this node's floating IPs. They normally need less
-/// time. If no node takes over, the leases expire.
+/// How long shutdown waits for other nodes to take over this node's floating IPs. The handover is normally
+/// faster. If no node takes over, the leases expire.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the Engine's Swarm mode is checked again.
 const ENGINE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ const ENGINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 const SWARM_MODE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long open API connections get to finish at shutdown.
 const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Max number of reverse tunnel connections from managers that can wait for the API server to accept them.
+/// Accept backlog of the API server for reverse tunnel connections from managers.
 const REVERSE_TUNNEL_BACKLOG: usize = 16;
 
 /// Runs until SIGTERM or SIGINT. Containers and packet forwarding keep running afterwards.
@@ -185,8 +185,8 @@ fn reexec() -> anyhow::Error {
 async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
-    // Wait for the network only if Docker is running. Otherwise Docker is waiting for this agent's READY, and
-    // needs only the network driver's socket.
+    // Wait for the network only if Docker is running. If it is not, it starts only after this agent's READY,
+    // and needs only the network driver's socket for that.
     if is_docker_running().await {
         daemon.wait_until_applied(NETWORK_READY_TIMEOUT).await;
     }
@@ -285,8 +285,8 @@ fn create_private_dir(path: &Path) -> anyhow::Result<()> {
     created.with_context(|| format!("create the state directory {}", path.display()))
 }
 
-/// Binds the API socket with mode 0660 and group docker, if that exists. Anyone who may use the Engine may
-/// use Skep.
+/// Binds the API socket with mode 0660, and with the group `docker` if that group exists. Anyone who may use
+/// the Engine may use Skep.
 fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;

@@ -138,7 +138,7 @@ impl Daemon {
         self.state.send_replace(State::Pending(String::new()));
     }
 
-    /// Waits until this node's manager runs, if it has one. Waits only within `MANAGER_START_TIMEOUT` of the
+    /// Waits until this node's manager runs, if it has one. Gives up `MANAGER_START_TIMEOUT` after the
     /// agent's start.
     async fn wait_for_manager(&self) {
         let mut state = self.state.subscribe();
@@ -192,8 +192,8 @@ impl Daemon {
     }
 }
 
-/// Lists the managers' node ids and addresses: from the Raft state if this node has it, else from the
-/// assignments.
+/// Lists the managers' node ids and addresses: from the Raft state if this node has it, and otherwise from
+/// the assignments.
 fn managers(channels: &MemberChannels) -> Vec<(String, String)> {
     if let Some(manager) = channels.manager() {
         let state = manager.state().borrow().clone();

@@ -17,18 +17,19 @@ use skep_orchestrator::local_image::FETCH_FAILED;
 use skep_volume::FetchImage;
 use tokio::sync::{Mutex, watch};
 
-/// How many other nodes are tried after those that should have a copy. They may have run a task.
+/// Max number of random nodes to try after the nodes that should have the image. Any node may still have a
+/// copy from an earlier task.
 const MAX_OTHER_SOURCES: usize = 8;
-/// How many failed sources an error names.
+/// Max number of failed source nodes that an error message lists.
 const MAX_REASONS: usize = 3;
-/// The time between two searches for unneeded images.
+/// Interval between scans for unneeded images.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub struct ImageFetcher {
     store: ImageStore,
     client: Arc<NodeClient>,
     desired: watch::Receiver<DesiredState>,
-    /// Held during a transfer, so that several tasks with one image fetch it once.
+    /// Held during a transfer, so that tasks that share an image fetch it only once.
     transfer: Mutex<()>,
 }
 
@@ -123,8 +124,8 @@ impl FetchImage for ImageFetcher {
     }
 }
 
-/// Removes each image that two searches in a row find `unneeded`. One search is not enough, because a manager
-/// copies an image before it stores the service that needs it.
+/// Removes an image once `unneeded` has returned it in two consecutive scans. One scan is not enough, because
+/// a manager copies an image to the node before it stores the service that needs the image.
 async fn clean_up<U, R>(unneeded: impl Fn() -> U, remove: impl Fn(String) -> R)
 where
     U: Future<Output = anyhow::Result<BTreeSet<String>>>,

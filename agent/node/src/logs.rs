@@ -49,7 +49,7 @@ impl LogStreamer {
         let (sender, chunks) = mpsc::channel(CHUNK_BUFFER_SIZE);
         let reading = async {
             self.read(&request, sender).await;
-            // Dropping the sender ends the stream, which ends the RPC.
+            // `read` has dropped the sender, which ends the stream. Wait here so that the RPC can finish.
             std::future::pending::<()>().await;
         };
         tokio::select! {

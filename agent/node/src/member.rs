@@ -75,7 +75,8 @@ impl Member {
         if let Some(nat) = nat::load_current(&context.state_dir) {
             channels.set_nat(nat);
         }
-        // Until the network is up, the node repeats its last addresses, so that other nodes' policy keeps them.
+        // Report the cached addresses until the network is up, so that other nodes do not remove them from
+        // their network policy.
         if let Some(cached) = start.desired.assignments.peers.get(&channels.node_id) {
             channels
                 .reporter()
@@ -272,8 +273,8 @@ impl Member {
             running.stop().await;
         }
         if remove {
-            // The state directory is emptied next. An assignment cache that is written after that would block
-            // the next init or join.
+            // Wait for pending writes, because the state directory is emptied next. A late write of the
+            // assignment cache would block the next init or join.
             quiesced.channels.writes.close();
             quiesced.channels.writes.wait().await;
         }

@@ -56,7 +56,7 @@ use worker::{Outcome, Worker};
 /// How often all containers are listed, regardless of events.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 
-/// If the Engine is down for longer than this, it is not just restarting, and the node gets no new tasks.
+/// How long the Engine may take to restart. If it is down for longer, the node gets no new tasks.
 const ENGINE_RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// A create or start call stops counting towards [`parallel_starts`] after this time. Such a call may hang
@@ -155,7 +155,8 @@ impl Reconciler {
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
-            // One slot for each action that may be in flight. A full queue only delays a worker.
+            // The queue has room for the result of each action in flight. If it fills up, a worker only has
+            // to wait.
             results: mpsc::channel(1024),
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),
@@ -201,7 +202,8 @@ impl Reconciler {
             .send_replace(Some(info.description));
         let events = events::subscribe(&self.worker.engine)?;
         self.list_containers().await?;
-        // A container that restarted while events were missed has the same list entry, but another process.
+        // Inspect all running containers again. A container may have restarted while no events were received,
+        // and the list does not show its new process id.
         for container in self.observed.containers.values() {
             if matches!(container.phase, Phase::Running { .. }) {
                 self.inspections
@@ -404,8 +406,9 @@ impl Reconciler {
         self.inspections.inspect_changed(id, event.task_id);
     }
 
-    /// Applies the results of inspections. If one has failed, lists all containers before its task proceeds.
-    /// Otherwise a job that has already run and exited could still count as created, and be started again.
+    /// Applies the results of inspections. After a failed inspection, lists all containers before the
+    /// affected task proceeds. Otherwise a job that has already run and exited could still count as created,
+    /// and be started again.
     async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
         let needs_list = results
             .iter()
@@ -439,8 +442,8 @@ impl Reconciler {
         }
     }
 
-    /// Removes a task's files. If the task's exited container still exists, the files that it mounts from
-    /// disk stay. Files that cannot be removed now are found again at the next full listing.
+    /// Removes a task's files. If the task's exited container still exists, removes only its secrets and
+    /// configs. A failed removal is retried after the next full listing.
     fn remove_files(&self, task_id: TaskId) {
         let files = self.worker.files.clone();
         let has_container = self.observed.containers.values().any(|c| c.task_id == task_id);

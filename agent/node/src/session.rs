@@ -136,8 +136,9 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
 }
 
 impl Session {
-    /// Exchanges messages with the RPC client until the client must be replaced, and returns the reason: it
-    /// has ended, it hangs, or its changes do not apply to the current assignments.
+    /// Exchanges messages with the RPC client until the client must be replaced, and returns the reason. The
+    /// client is replaced if it ends, hangs, or delivers changes that cannot be applied to the current
+    /// assignments.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
         let mut condition = self.channels.reporter.subscribe();
         let mut description = self.channels.description.clone();
@@ -231,7 +232,8 @@ impl Session {
             manager: None,
             last_error: reason,
         });
-        // The next session begins by sending the complete assignments. Until then, nothing is deleted.
+        // Mark the assignments as incomplete, so that nothing is deleted until the next session has delivered
+        // the complete set.
         self.channels.desired.send_if_modified(|desired| {
             desired.complete = false;
             // Receivers need not be woken for this change.
@@ -271,7 +273,7 @@ impl Session {
     }
 
     /// Reports the Raft index that this node's network has applied. The managers wait for this report before
-    /// they let a stopping task get its stop signal.
+    /// they allow a task to be stopped.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
         let applied = *self.channels.applied.borrow();
         if !self.connected || applied <= self.acknowledged {

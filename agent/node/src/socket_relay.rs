@@ -23,7 +23,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Requests wait for the agent for this long after it goes down. Later requests go to the Engine at once.
+/// How long requests wait for the agent, counted from the time it went down. After that, requests go directly
+/// to the Engine.
 const AGENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Same limit as Docker's (Go's `DefaultMaxHeaderBytes`).
@@ -117,7 +118,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Connects to the agent on behalf of user `uid`. Returns `None` if the agent appears to stay down.
+    /// Connects to the agent on behalf of user `uid`. Returns `None` if the agent was stopped, or has been
+    /// down for too long.
     async fn wait_for_agent(self: &Arc<Relay>, uid: u32) -> Option<UnixStream> {
         let mut was_stopped = false;
         loop {
@@ -125,7 +127,8 @@ impl Relay {
                 *self.down_since.lock() = None;
                 return Some(agent);
             }
-            // During a restart, systemd briefly reports the unit as inactive.
+            // The unit must be stopped in two consecutive checks, because systemd briefly reports it as
+            // inactive during a restart.
             let is_stopped = self.is_stopped().await;
             if self.downtime() > self.wait_timeout || (was_stopped && is_stopped) {
                 return None;
@@ -149,8 +152,8 @@ impl Relay {
         down_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Resets the downtime when the agent is back. This needs a task, because the agent may come back and go
-    /// down again between two requests.
+    /// Resets the downtime when the agent is back. This runs in the background, because the agent may recover
+    /// and go down again between two requests.
     async fn watch_for_recovery(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(RETRY_DELAY).await;
@@ -211,8 +214,8 @@ async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::
     Ok(request.windows(9).any(|nine| nine == b"\"overlay\""))
 }
 
-/// Adds `Connection: close`, because the next request may be for Skep again and must use a new connection. An
-/// upgraded connection (attach, exec, build) has no next request.
+/// Adds `Connection: close`, so that the client's next request opens a new connection, which can go to the
+/// agent again. An upgraded connection (attach, exec, build) has no next request.
 fn add_connection_close(request: &mut Vec<u8>) {
     let text = request.to_ascii_lowercase();
     let end_of_line = text.windows(2).position(|two| two == b"\r\n");

@@ -105,9 +105,9 @@ pub struct MemberChannels {
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
-    /// The address for overlay traffic. Empty means the same as `address`.
+    /// The address for overlay traffic. If it is empty, `address` is used.
     pub data_path_address: String,
-    /// `host:port` of this node's manager, if it has or gets one.
+    /// The `host:port` of this node's manager, if the node is or becomes one.
     pub advertise: String,
     /// Set if the data path address is behind one-to-one NAT.
     pub nat: Option<Nat>,
@@ -129,8 +129,8 @@ pub struct MemberChannels {
     pub session_status: watch::Sender<SessionStatus>,
     /// The status of each task on this node. Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
-    /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine,
-    /// and `member/engine_description.rs` writes it too.
+    /// The Docker Engine's description of this node. The reconciler writes it whenever it connects to the
+    /// Engine, and `member/engine_description.rs` writes it too.
     pub description: watch::Sender<Option<NodeDescription>>,
     /// The running network. Written once, by `member/network.rs`.
     pub network: watch::Sender<Option<Arc<Network>>>,
@@ -217,7 +217,7 @@ impl MemberChannels {
         }
     }
 
-    /// The manager of this node, while it is one.
+    /// This node's manager, if one is running.
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.manager.borrow().clone()
     }
@@ -247,7 +247,7 @@ impl MemberChannels {
     }
 }
 
-/// Gives the session and this node's manager one more `host:port` to try. The address stays until the
+/// Gives the session and this node's manager one more `host:port` to try. The address is kept until the
 /// managers send their own list.
 pub fn add_manager(managers: &watch::Sender<Managers>, own_manager: Option<&Manager>, address: &str) {
     if let Some(manager) = own_manager {
@@ -302,7 +302,7 @@ pub struct RoleStatus {
 /// The state of the session with a manager, for `skep status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionStatus {
-    /// `host:port` of the manager the session is with.
+    /// The `host:port` of the connected manager.
     pub manager: Option<String>,
     pub last_error: String,
 }

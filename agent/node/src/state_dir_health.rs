@@ -1,5 +1,5 @@
 //! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new
-//! tasks, and shows `storage error` in `skep status`. Sets the timeout for a slow disk.
+//! tasks, and shows the problem in `skep status`. Sets the timeout for a slow disk.
 //! `agent/host/src/core/disk_space.rs` decides when a disk counts as full.
 //!
 //! The assignments are written to disk whenever they change. If the write fails, the node still follows its
@@ -28,7 +28,7 @@ pub struct Storage {
     state_dir: PathBuf,
     /// The newest assignments that are not on disk yet.
     unwritten: Option<DesiredState>,
-    /// See [`AssignmentCache::store_changes`]. The write in flight holds it.
+    /// See [`AssignmentCache::store_changes`]. A write takes this value, and returns it when it finishes.
     deny_file: DenyList,
     /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<WriteOutcome>>,
@@ -56,8 +56,8 @@ impl Storage {
         }
     }
 
-    /// Writes the assignments to disk. Call this before acting on them, so that a crash loses nothing that
-    /// could have been written.
+    /// Writes the assignments to disk. Call this before acting on them, so that they survive a crash if the
+    /// disk works.
     pub async fn store(&mut self, desired: &DesiredState) {
         self.unwritten = Some(desired.clone());
         self.check().await;
@@ -113,8 +113,8 @@ fn describe_dir(state_dir: &Path) -> String {
     format!("the state directory {}", state_dir.display())
 }
 
-/// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of
-/// the failed write.
+/// Writes the assignments and checks the disk space. This call blocks. If the disk is full, reports the full
+/// disk instead of the write error.
 fn write(
     state_dir: &Path,
     desired: Option<DesiredState>,

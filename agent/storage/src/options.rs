@@ -11,9 +11,9 @@ pub struct Options {
     /// The approximate memory limit for the lists of files and hashes, in bytes. Each file takes 1 KB, and
     /// each GB of data takes 1 MB. The default is a quarter of the host's memory.
     pub memory: u64,
-    /// A file that changed less than this long before a pass is read again by the next pass, even if its
-    /// timestamps stay the same. The value must exceed the timestamp resolution (at most 1 s) plus the time
-    /// that a write takes to reach the file.
+    /// If a file changed within this time before a pass, the next pass reads it again, even if its timestamps
+    /// stay the same. The value must exceed the timestamp resolution (at most 1 s) plus the time that a write
+    /// takes to reach the file.
     pub settle: Duration,
     /// Whether the receiver syncs each pass to disk. Turn this off to save time if the data is useless after
     /// a crash anyway.

@@ -188,7 +188,7 @@ pub async fn handle_request(
         })),
         Request::RemoveRepository => set_repository(None),
         Request::ConfirmPassword(password) => {
-            // An earlier password is accepted too, but only the repository can verify it.
+            // An earlier password is accepted too, but it can only be verified by opening the repository.
             if digest(&password) != repository()?.unconfirmed_password {
                 let repository_config = &repository()?.config;
                 ensure!(
@@ -433,8 +433,8 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         "{} is down",
         state.name_of_node(&job.node_id)
     );
-    // Refuse a prune while other jobs run. It would wait for them, and all later backups would wait for the
-    // prune.
+    // Refuse to prune while other jobs run. The prune would wait for those jobs, and all later backups would
+    // wait for the prune.
     ensure!(
         job.kind() != VolumeJobKind::Prune || !state.volume_jobs.values().any(|other| other.is_active()),
         "other jobs are under way: try again when they have ended"

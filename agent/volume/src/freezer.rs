@@ -2,9 +2,9 @@
 //! Engine then reports the container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only
 //! the Engine could thaw it.
 //!
-//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. It
-//! thaws when the agent finishes or dies, and at the time limit. The agent thaws if the guard dies. If both
-//! die, a marker file tells the next agent what to thaw.
+//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws the
+//! containers. The guard thaws them when the agent finishes or dies, or when the time limit expires. If the
+//! guard dies, the agent thaws them. If both die, a marker file tells the next agent what to thaw.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

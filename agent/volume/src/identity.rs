@@ -56,7 +56,7 @@ pub async fn run(context: NodeContext) {
     report_loop(&node, desired, statuses).await;
 }
 
-/// The values whose change triggers an early scan: the node's volumes, and the progress of the tasks that
+/// A change in these values triggers an early scan: the node's volumes, and the progress of the tasks that
 /// have mounts.
 #[derive(PartialEq)]
 struct Trigger {

@@ -3,9 +3,9 @@
 //! both sides.
 //!
 //! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and
-//!   freezes the tasks when one runs out. The watchdog is a process of its own, so it also works while the
-//!   agent is down. `config.rs` has the two files between them. `supervisor.rs` configures and restarts the
-//!   watchdog.
+//!   freezes the tasks when a lease expires. The watchdog is a separate process, so it also works while the
+//!   agent is down. `config.rs` defines the two files that the agent and the watchdog share. `supervisor.rs`
+//!   configures and restarts the watchdog.
 //! - For the volumes of other nodes, the agent is a witness (`witness_server.rs`).
 
 mod config;
@@ -102,8 +102,8 @@ async fn update_config(
                 Some(lease) => Some(lease.dirs.clone()),
                 None => volume_dirs(&Store::new(context), &assignment).await?,
             };
-            // Keep the lease's old config until all its volumes exist. Without them, the watchdog could not
-            // find their containers.
+            // Keep the lease's old config until all its volumes exist. The watchdog needs the volumes'
+            // directories to find the containers.
             let lease = dirs
                 .map(|dirs| LeaseConfig { assignment, dirs })
                 .or_else(|| old.leases.get(id).cloned());

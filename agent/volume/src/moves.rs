@@ -32,7 +32,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
     let mut tasks = TaskSet::default();
     loop {
         let current = desired.borrow_and_update().clone();
-        // Cached assignments may show a phase that is long over, so only those from the managers count.
+        // Cached assignments may show an outdated phase, so only assignments from the managers count.
         if current.complete {
             tasks.sync(&current.assignments.moves, |assignment| {
                 run_move(

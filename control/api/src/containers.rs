@@ -3,8 +3,8 @@
 //! attach to network ...". `docker restart` only stops a task's container, because the swarm starts a new
 //! one.
 //!
-//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine
-//! does (`remote_containers.rs`). Responses show the swarm's networks instead of the local Docker networks
+//! The local Engine serves these requests. Requests for a task's container on another node go to that node's
+//! Engine (`remote_containers.rs`). Responses show the swarm's networks instead of the local Docker networks
 //! that represent them.
 
 pub(crate) mod default_route;
@@ -171,9 +171,9 @@ async fn create_attached(
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
-        // On newer Engines, put the network's name in `NetworkMode`. They look it up at every connect, and
-        // the id changes when the node recreates the network. Older Engines need the id, because they allow
-        // two networks with the same name.
+        // On newer Engines, put the network's name in `NetworkMode`. These Engines resolve `NetworkMode` at
+        // every connect, and an id becomes stale when the node recreates the network. Older Engines need the
+        // id, because they allow two networks with the same name.
         if !is_old && let Some(attachment) = mode_attachments.clone().next() {
             body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
         }

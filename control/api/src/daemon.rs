@@ -124,11 +124,12 @@ pub struct GrantedAttachment {
 pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
     /// Waits until a starting node knows whether it is in a swarm. On a manager node, also waits until the
-    /// manager runs. The wait has a timeout, and is skipped if the node started long ago.
+    /// manager runs. The wait has a timeout, and is skipped once the node has been up for a while.
     async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
-    /// Waits until this node's manager differs from `current`, and returns the new one, if any.
+    /// Waits until this node's manager is no longer `current`. Returns the new manager, or `None` if the node
+    /// has none.
     async fn wait_manager_change(&self, current: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
     /// Whether this worker still has the Raft store from its time as a manager, and could resume from it.
     fn has_retained_store(&self) -> bool;
@@ -170,12 +171,12 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
     /// The socket paths that replace Docker's socket in containers that mount it.
     fn sockets(&self) -> Sockets;
-    /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows
-    /// these options.
+    /// Refuses an unknown option in a `skep.http.*` label. Only an implementation that includes the gateway
+    /// knows the valid options.
     fn check_route_label(&self, _key: &str) -> Result<(), String> {
         Ok(())
     }
-    /// The health of this node, and on a manager that of the swarm.
+    /// Returns the health of this node. On a manager, includes the health of the swarm.
     async fn status(&self) -> Status {
         Status::default()
     }

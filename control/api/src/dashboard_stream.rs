@@ -202,7 +202,7 @@ async fn publish_load(api: &Api, updates: &Sender) {
                 }
                 before = Some(measured);
             }
-            // The manager is stopping, which `publish_snapshots` notices.
+            // The manager is stopping. `publish_snapshots` detects that too.
             Err(error) => tracing::debug!(error = %chain(&error), "no load for the dashboard"),
         }
         sleep(POLL_INTERVAL).await;
@@ -228,7 +228,7 @@ async fn publish_traffic(api: &Arc<Api>, updates: &Sender) {
         }
         sleep(POLL_INTERVAL).await;
     }
-    // The manager is stopping, which `publish_snapshots` notices.
+    // The manager is stopping. `publish_snapshots` detects that too.
     std::future::pending().await
 }
 

@@ -1,6 +1,7 @@
-//! Images that are in no registry. A manager resolves a service's tag in its own Engine, and copies the image
-//! to other nodes before the service changes. A failed transfer therefore stops no task. Also serves those
-//! nodes' side (`/skep/images`), and protects the images from `docker image prune`.
+//! Distributes local images, which are images that are in no registry. A manager resolves a service's tag in
+//! its own Engine, and copies the image to other nodes before the service changes. A failed transfer
+//! therefore stops no task. This module also serves `/skep/images` on the receiving nodes, and protects the
+//! images from `docker image prune`.
 //!
 //! `core/local_image.rs` decides which images are local, and `agent/node/src/images.rs` fetches an image for
 //! a task on any other node.
@@ -31,19 +32,20 @@ use crate::response::{
     ApiResult, api_error, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
 };
 
-/// How long the Engine may take to inspect an image. Services with images from a registry must not depend on
-/// the manager's Engine.
+/// The timeout for inspecting an image. It is short, because services with registry images must work even if
+/// the manager's Engine hangs.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a registry may take to say whether it has an image.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_COPIES: usize = 4;
-/// How many nodes are tried for the second copy.
+/// The max number of nodes to try when storing a second copy of an image.
 const MAX_STANDBY_ATTEMPTS: usize = 3;
-/// The max length of [`LocalImage::nodes`], which is part of every task.
+/// The max length of [`LocalImage::nodes`]. The list is limited because every task contains it.
 const MAX_RECORDED_NODES: usize = 64;
 
-/// Sets the spec's local image, if it has one, and copies that image to the nodes that need it first. `old`
-/// is the service that is updated. Returns a warning for the client.
+/// Resolves the spec's local image, if any, and stores it in the spec. Also copies the image to the nodes
+/// that must have it before the service changes. For an update, `old` is the current service. Returns an
+/// optional warning for the client.
 pub async fn resolve(
     api: &Api,
     manager: &Manager,
@@ -59,7 +61,7 @@ pub async fn resolve(
         Some(image) if source == Source::Unchanged => warning = moved_tag_warning(api, spec, image).await,
         Some(image) => {
             let is_new = previous != Some(&*image);
-            // An earlier image may be only on other nodes.
+            // If the service keeps an earlier image, that image may exist only on other nodes.
             if adopt(api, spec, image).await? {
                 distribute(api, manager, spec, old.filter(|_| is_new), image).await?;
             } else if is_new {
@@ -85,7 +87,8 @@ pub async fn status(api: &Api, name: &str) -> ApiResult {
     ok(&ImageStatus { changed })
 }
 
-/// Returns what the spec's tag means now, or `None` for an image from a registry. Changes nothing.
+/// Returns the local image that the spec's tag resolves to, or `None` if the image comes from a registry. Has
+/// no side effects.
 async fn find_image(
     api: &Api,
     spec: &ServiceSpec,
@@ -151,7 +154,7 @@ async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> Option<bool> {
 
 async fn moved_tag_warning(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Option<String> {
     let tag = &spec.task.container.image;
-    // Scaling must work without the Engine.
+    // Ignore errors, because scaling must work while the Engine is down.
     let inspected = inspect(api, tag).await.ok()??;
     (choose(tag, &inspected, &api.manager_id(), Some(image)) != *image).then(|| {
         let name = &spec.name;
@@ -165,8 +168,8 @@ async fn adopt(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Result<bool
     adopted.map_err(|error| unavailable(format!("cannot tag the image {tag}: {error}")))
 }
 
-/// Copies the image to the nodes of the `replaced` service, and makes sure that two nodes have it. Records
-/// the nodes in `image`.
+/// Copies the image to the nodes that run the `replaced` service, and ensures that at least two nodes have
+/// the image. Records these nodes in `image`.
 async fn distribute(
     api: &Api,
     manager: &Manager,
@@ -244,7 +247,8 @@ async fn copy(
     ImageStore::from(&api.engine).push(stream, reference).await
 }
 
-/// Serves `/skep/images/REFERENCE`: `GET` exports, `POST` imports, and `PUT` adopts an image.
+/// Serves `/skep/images/REFERENCE`: `GET` exports an image, `POST` imports it, and `PUT` calls
+/// [`ImageStore::adopt`].
 pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, body: Incoming) -> ApiResult {
     if !is_reference(reference) || local_image::digest_of(reference).is_none() {
         return Err(bad_request(format!(
@@ -282,7 +286,7 @@ pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
             }
             let (parts, body) = proxy_with_body(&api, call, Vec::new()).await?.into_parts();
             let body = read(body, "/images/prune").await?;
-            // The Engine removes all but one name of an image that is in use.
+            // Restore the references: if an image is in use, pruning removes all of its names but one.
             for (reference, id) in &images {
                 store.tag(id, reference).await?;
             }

@@ -102,7 +102,7 @@ const SHUTDOWN_MESSAGE: &str = "Skep was stopped or restarted on this node befor
 /// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they
 /// fail.
 ///
-/// Only `skep relay` connects to the listener `relay`. It first sends the uid of the client that it forwards.
+/// The listener `relay` is only for `skep relay`, which starts each connection by sending its client's uid.
 /// `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `tunnels` yields
 /// the reverse tunnels through which managers forward requests for containers on this node.
 pub async fn serve(

@@ -74,8 +74,8 @@ pub(super) async fn find_overlay_by_prefix(
         .map(|(state, network)| network_assignment(&state, &network)))
 }
 
-/// Returns a predicate for whether a service, task or container of the swarm uses a network. On a worker it
-/// is always true, because a worker knows only networks in use.
+/// Returns a predicate that checks whether any service, task or container of the swarm uses a network. On a
+/// worker, the predicate is always true, because a worker knows only networks that are in use.
 pub(super) fn used_networks(api: &Api) -> Box<dyn Fn(&str) -> bool + Send + Sync> {
     let Membership::Manager(_, manager) = api.daemon.membership() else {
         return Box::new(|_| true);

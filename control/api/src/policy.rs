@@ -23,7 +23,8 @@ pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     let network = name_lookup::network(&state, reference)?;
     if let Some(isolation) = &mut request.isolation {
-        // A misspelled or forgotten proxy would cut off all sites behind it.
+        // Check the proxy names, and keep the current proxies if requested. A misspelled or missing proxy
+        // would make all sites behind it unreachable.
         for proxy in &mut isolation.proxies {
             *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }

@@ -51,8 +51,8 @@ pub enum Caller {
 }
 
 pub enum Location {
-    /// The container is on this node, or does not exist. Holds the Engine's name for the container if the
-    /// client used a different one.
+    /// The container is on this node, or does not exist. Holds the container's name in the Engine, if the
+    /// client used a different name.
     Local(Option<String>),
     Remote(Arc<RemoteContainer>),
 }

@@ -1,7 +1,7 @@
 //! Serves `/skep/secrets/NAME` and `/skep/configs/NAME`, which list, replace and revoke contents.
 //! `control/orchestrator/src/secret_config/revisions.rs` decides which content a service gets.
 //!
-//! No response has a hash of a content, because a hash lets its reader guess passwords offline.
+//! Responses never include a hash of the content, because a hash would allow offline password guessing.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -56,7 +56,8 @@ pub async fn handle(
     ok(&response)
 }
 
-/// Checks the new content, and reports what it changes.
+/// Validates the new content. Returns whether it differs from the stored content, and which services use
+/// different content.
 fn compare(
     state: &ClusterState,
     kind: PayloadKind,

@@ -65,8 +65,9 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     ok(&dto)
 }
 
-/// Parses a spec according to the client's API version. Also returns whether the client has edited a stored
-/// spec. Only such a spec has both the isolation and the runtime that [`normalize_container`] fills in.
+/// Parses a spec according to the client's API version. Also returns whether the spec is an edited copy of a
+/// stored spec. Such a copy is recognized by its isolation and runtime fields, which [`normalize_container`]
+/// filled in when the spec was stored.
 async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<(ServiceSpec, bool), ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     if let Some(feature) = unsupported::service_feature(&value) {
@@ -149,8 +150,8 @@ pub async fn update(
         Some(given) => Some(given),
         None => stored_auth(&service, query.get("registryAuthFrom"))?,
     };
-    // `docker service update` always sends one of these, and `scale` sends neither (docker/cli
-    // cli/command/service/update.go, scale.go).
+    // Tell `docker service update` from `scale`: `update` always sends credentials or `registryAuthFrom`, and
+    // `scale` sends neither (docker/cli cli/command/service/update.go, scale.go).
     let names_auth = query.has("registryAuthFrom") || registry_auth(&parts.headers).is_some();
     let origin = match (is_read_back, names_auth) {
         (false, _) => Origin::Built,
@@ -235,7 +236,7 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
 }
 
 /// Returns the swarm id of a predefined network such as `host`, given its name or id in this node's Engine.
-/// Services may use no other network of the Engine, because only the predefined ones exist on every node
+/// Services cannot use the Engine's other networks, because only the predefined ones exist on every node
 /// (moby daemon/cluster/networks.go populateNetworkID). Returns the error `unknown` if the Engine has no such
 /// network.
 async fn resolve_predefined_network(

@@ -1,5 +1,5 @@
-//! Serves `/skep/stack` for `skep stack deploy`, which learns here what it must know before it changes
-//! anything: whether the swarm would accept the entire stack, and which nodes have existing volumes.
+//! Serves `/skep/stack`, which `skep stack deploy` queries before it changes anything. The endpoints report
+//! whether the swarm would accept the entire stack, and which nodes have existing volumes.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ pub struct StackCheck<N> {
     pub services: Vec<ServiceSpec>,
 }
 
-/// The response to `GET /skep/stack/volumes`: the local volumes whose data the swarm has no record of, such
+/// The response to `GET /skep/stack/volumes`. Lists the local volumes that the swarm has no record of, such
 /// as those of a Compose project.
 #[derive(Default, Deserialize, Serialize)]
 pub struct UnrecordedVolumes {
@@ -53,7 +53,7 @@ pub struct UnrecordedVolume {
     /// The name of the volume's node.
     pub node: String,
     pub labels: Labels,
-    /// Whether a container has the volume, even a stopped one.
+    /// Whether any container mounts the volume, including stopped containers.
     pub is_in_use: bool,
 }
 
@@ -118,7 +118,8 @@ fn without_code(message: &str) -> &str {
 }
 
 fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> Result<(), ApiError> {
-    // A service of another stack is not updated, so its name is in conflict.
+    // Only a service of the same stack is updated. If another stack has a service of this name, the names
+    // conflict.
     let old = state.service_named(&spec.name).cloned();
     let old = old.filter(|old| old.spec.labels.get(NAMESPACE_LABEL) == spec.labels.get(NAMESPACE_LABEL));
     labels::check_service(api, &spec, old.as_ref().map(|old| &old.spec))?;

@@ -18,7 +18,7 @@ use crate::daemon::ApiError;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
-/// The max size of an uploaded backup. It is larger than the largest snapshot that managers can send to each
+/// The max size of an uploaded backup. It exceeds the max size of a snapshot that managers can send to each
 /// other.
 const MAX_BACKUP_SIZE: usize = 2 << 30;
 

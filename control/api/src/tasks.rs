@@ -69,7 +69,7 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
     ok(&dtos)
 }
 
-/// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
+/// Whether the task has ended and its service was removed. The leader deletes such a task a moment later.
 ///
 /// Task lists that are filtered by label omit such tasks, to work around `docker stack rm --detach=false`
 /// (docker/cli `waitOnTasks`). That command polls the list, and counts the responses that contain an ended

@@ -75,8 +75,8 @@ async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
         return proxy_request(api, call).await;
     }
     let deleted = prune_anonymous(api, &filters).await?;
-    // The reclaimed space is reported as 0, because an older Engine can only determine it by measuring
-    // everything that it stores.
+    // The reclaimed space is reported as 0, because an older Engine would have to measure all of its data to
+    // compute it.
     ok(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": 0}))
 }
 

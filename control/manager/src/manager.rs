@@ -71,7 +71,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn log_stats(&self) -> LogStats;
     /// A warning for users about this running manager, if any.
     fn notice(&self) -> Option<String>;
-    /// The address of another reachable manager that leads, or that follows a leader with a quorum.
+    /// Returns the address of another reachable manager that has a leader with a quorum, or is that leader.
     async fn find_peer_with_leader(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;

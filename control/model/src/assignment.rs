@@ -95,7 +95,7 @@ pub struct SwarmAssignment {
     /// Whether this node's availability is `drain`.
     #[prost(bool, tag = "17")]
     pub is_drained: bool,
-    /// The user has accepted unencrypted traffic between public addresses.
+    /// Whether the user has allowed unencrypted traffic between public addresses.
     #[prost(bool, tag = "18")]
     pub allow_public: bool,
 }
@@ -149,7 +149,8 @@ pub struct PeerAssignment {
 }
 
 impl PeerAssignment {
-    /// Returns all known addresses of the node, possibly with duplicates. They do not authenticate a packet.
+    /// Returns all known addresses of the node, possibly with duplicates. A matching source address does not
+    /// prove that a packet came from the node.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let others = self.other_addresses.iter().chain(&self.client_addresses);
         let others = others.chain(&self.local_address).map(|address| address.ip());
@@ -374,8 +375,8 @@ pub struct EndpointAssignment {
     /// and DNS.
     #[prost(bool, tag = "7")]
     pub draining: bool,
-    /// Whether the task's names resolve in DNS although `draining` is set. This is for a task that is
-    /// starting and may not listen yet.
+    /// Whether the task's names resolve in DNS even though `draining` is set. Used for a starting task, which
+    /// may not be listening yet.
     #[prost(bool, tag = "8")]
     pub resolves_early: bool,
     /// The networks for which the container acts as a router (`skep.network.sources`).
@@ -623,14 +624,15 @@ impl TaskAssignment {
         self.networks.iter().any(|network| network.addresses.is_empty())
     }
 
-    /// Whether the task has name servers of its own, or networks whose names only Docker knows.
+    /// Whether the task needs Docker's DNS resolver, because it has custom name servers or is on a network
+    /// whose names only Docker can resolve.
     pub fn needs_docker_resolver(&self) -> bool {
         let dns = self.spec.container.dns.as_ref();
         dns.is_some_and(|dns| !dns.nameservers.is_empty()) || self.has_node_local_network()
     }
 
-    /// Whether the task's DNS queries must leave through its own routes, because it may run a VPN. Egress
-    /// rules take precedence, if the service had any when the task was created.
+    /// Whether the task's DNS queries must follow the container's own routes, because it may run a VPN. False
+    /// if the service had egress rules when the task was created.
     pub fn routes_own_dns(&self) -> bool {
         self.spec.container.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }
@@ -640,8 +642,8 @@ impl TaskAssignment {
         networks.map(|network| network.network_id.clone()).collect()
     }
 
-    /// Whether the task should stop. This is false for the desired state COMPLETE, which tasks of jobs have
-    /// while they run.
+    /// Whether the task should stop. False for the desired state COMPLETE, because that is the desired state
+    /// of a running job task.
     pub fn should_stop(&self) -> bool {
         self.desired_state > TaskState::Complete as i32
     }

@@ -10,8 +10,8 @@ pub struct Subject {
     pub cluster_id: String,
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
-    /// The log position of the state that the certificate was issued from. That state contained this node
-    /// with this Raft id.
+    /// The log position of the swarm's state when the certificate was issued. At that position, the state
+    /// listed this node with this Raft id.
     pub since: LogPosition,
 }
 

@@ -57,8 +57,8 @@ pub struct RaftConfig {
     #[prost(uint64, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub log_entries_for_slow_followers: u64,
-    /// Skep's Raft has no ticks. `election_tick` and `heartbeat_tick` are stored only for tools that compare
-    /// what they read with what they sent.
+    /// Skep's Raft has no ticks, so `election_tick` and `heartbeat_tick` have no effect. They are stored
+    /// because some tools expect to read back the values that they sent.
     #[prost(int64, tag = "4")]
     pub election_tick: i64,
     #[prost(int64, tag = "5")]

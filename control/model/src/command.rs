@@ -215,8 +215,8 @@ pub struct ForceNewCluster {
     /// entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub commit_proof_key: Vec<u8>,
-    /// The new generation must be higher than this one. It is set if the swarm had already continued without
-    /// this manager, and is that swarm's generation.
+    /// The new generation must be higher than this value. If the swarm has already continued without this
+    /// manager, this is the generation of that swarm.
     #[prost(uint64, tag = "4")]
     pub after_generation: u64,
 }

@@ -1,7 +1,7 @@
 //! The deny list: the clients that may not connect to any published port (`skep ingress deny`).
 //!
 //! The list is split into shards by a hash of the network. Managers store and send whole shards, and copies
-//! of the list share their unchanged shards. So one new ban costs as much as one shard, not as the list.
+//! of the list share their unchanged shards. Adding a ban therefore rewrites one shard, not the whole list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use crate::address::Address;
 use crate::copy_on_write::Shared;
 use crate::time::{Nanos, Timestamp};
 
-/// The base-2 logarithm of the number of shards. A shard of a list with 100,000 bans has about 3 KB.
+/// The base-2 logarithm of the number of shards. With 100,000 bans, each shard is about 3 KB.
 const SHARDS_LOG2: u32 = 10;
 
-/// The shards of the deny list by id, as a node has them. No shard is empty.
+/// A node's copy of the deny list: the shards, keyed by id. No shard is empty.
 pub type DenyList = BTreeMap<String, DenyShard>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -92,7 +92,7 @@ pub struct DenyListChanges {
 }
 
 impl DenyListChanges {
-    /// Compares two lists. Does not read the shards that they share.
+    /// Compares two lists. Skips the shards that both lists share.
     pub fn between(old: &DenyList, new: &DenyList) -> DenyListChanges {
         let mut changes = DenyListChanges::default();
         let removed_ids = old.keys().filter(|id| !new.contains_key(*id));
@@ -116,10 +116,11 @@ pub struct TrustedProxyAssignment {
     pub network: Address,
 }
 
-/// Changes the deny list. Also removes the bans that have expired, so an empty command does only that.
+/// Changes the deny list. Every such command also removes the expired bans, so an empty command can be used
+/// to expire them.
 #[derive(Clone, PartialEq, Message)]
 pub struct UpdateDenyList {
-    /// The networks to ban. An existing ban is only ever extended.
+    /// The networks to ban. An existing ban may be extended, but is never shortened.
     #[prost(message, repeated, tag = "1")]
     pub add: Vec<Address>,
     /// How long the bans in `add` last. `None` makes them permanent.

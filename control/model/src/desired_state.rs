@@ -21,8 +21,8 @@ pub struct DesiredState {
     pub assignments: Arc<Assignments>,
     /// The Raft index of the assignments, or 0 if none have arrived yet.
     pub index: u64,
-    /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because
-    /// it is missing from `assignments`.
+    /// Whether a COMPLETE set has arrived in this session. Until then, the node must not delete an object for
+    /// being absent from `assignments`.
     pub complete: bool,
 }
 
@@ -54,7 +54,8 @@ impl DesiredState {
             false => (*self.assignments).clone(),
         };
         assignments.apply(&message.changes);
-        // A new session sends all shards again. Shards that share their memory are cheap to compare.
+        // A new session resends all shards. Reuse the allocation of each unchanged shard, so that later
+        // comparisons are cheap.
         for (id, shard) in assignments.deny_list.iter_mut().filter(|_| complete) {
             if let Some(known) = self.assignments.deny_list.get(id) {
                 shard.bans.share_with(&known.bans);

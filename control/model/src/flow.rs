@@ -22,8 +22,8 @@ pub struct Flow {
     pub network: String,
     /// The drop reason, as `skep net drops` shows it. Empty if the packets were not dropped.
     pub dropped: String,
-    /// Whether the connection was refused because nothing listens on the port of `to`. The counted packets
-    /// are then the refusals that `to` sent.
+    /// Whether the connection was refused because nothing listens on the port of `to`. If so, `packets`
+    /// counts the rejections that `to` sent back.
     pub refused: bool,
     /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped` is
     /// empty, the rule is in audit mode.
@@ -35,7 +35,7 @@ pub struct Flow {
     pub bytes: u64,
 }
 
-/// One end of a flow. Unknown fields are empty.
+/// One end of a flow. A field is empty if its value is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FlowEnd {

@@ -9,8 +9,8 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-/// Defines an id type. An id reads and compares like a string, but never converts to, or compares with, an id
-/// of another type.
+/// Defines an id type. An id can be used and compared like a string, but cannot be converted to or compared
+/// with an id of another type.
 macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

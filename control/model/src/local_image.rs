@@ -6,20 +6,21 @@ use prost::Message;
 use crate::NodeId;
 use crate::time::Timestamp;
 
-/// What a service's tag meant on the manager that served the request.
+/// The image that a service's tag resolved to on the manager that served the create or update request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct LocalImage {
-    /// The name under which nodes store the image: `skep.local/NAME:DIGEST`. It never means another image.
+    /// The name under which nodes store the image: `skep.local/NAME:DIGEST`. Unlike a tag, it always refers
+    /// to the same image.
     #[prost(string, tag = "1")]
     pub reference: String,
     /// The architecture as registries name it, such as `amd64`.
     #[prost(string, tag = "2")]
     pub architecture: String,
-    /// When the image got its tag on that manager. `None` if the Engine does not know.
+    /// When the image was tagged on the manager that resolved the tag. `None` if the Engine does not know.
     #[prost(int64, optional, tag = "3")]
     pub tagged_at: Option<Timestamp>,
-    /// The ids of the nodes that keep a copy. The first is that manager.
+    /// The ids of the nodes that keep a copy. The manager that resolved the tag comes first.
     #[prost(message, repeated, tag = "4")]
     pub nodes: Vec<NodeId>,
 }

@@ -48,8 +48,7 @@ pub struct Cluster {
     /// Prefix length of a subnet taken from a pool; 24 by default.
     #[prost(uint32, tag = "5")]
     pub subnet_size: u32,
-    /// Whether the API shows `default_address_pools`. If this flag is set, the pools are shown even if they
-    /// are the default.
+    /// Whether the API shows `default_address_pools`, even if they equal the default.
     #[prost(bool, tag = "6")]
     pub default_address_pools_set: bool,
     /// UDP port of VXLAN; 4789 by default.
@@ -131,8 +130,8 @@ pub struct RootRotation {
     /// The new root's private key in PEM form.
     #[prost(string, tag = "2")]
     pub ca_key: String,
-    /// The new root's key signed by the old root, in PEM. With this, a node that trusts only the old root can
-    /// verify new certificates.
+    /// The new root certificate, cross-signed by the old root, in PEM form. It lets a node that trusts only
+    /// the old root verify new certificates.
     #[prost(string, tag = "3")]
     pub cross_signed: String,
 }
@@ -185,8 +184,8 @@ pub struct Node {
     /// SHA-256 of the public key in the node's latest certificate.
     #[prost(bytes = "vec", tag = "17")]
     pub key: Vec<u8>,
-    /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if
-    /// the latest never arrived.
+    /// SHA-256 of the public key in the node's previous certificate. The node still uses the previous
+    /// certificate if it never received the latest one.
     #[prost(bytes = "vec", tag = "18")]
     pub previous_key: Vec<u8>,
     /// Whether the node has announced that it is leaving the swarm permanently.
@@ -273,8 +272,8 @@ pub struct NodeDescription {
     /// avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
-    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook to
-    /// move them there.
+    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook for
+    /// the provider.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
     /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty
@@ -292,7 +291,7 @@ impl NodeDescription {
     pub const MAX_OTHER_ADDRESSES: usize = 32;
 }
 
-/// A node's public WireGuard key. A node has two keys while a new key replaces the old key.
+/// A node's public WireGuard key. A node has two keys during a key rotation.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TunnelKey {
     /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the
@@ -355,8 +354,8 @@ pub struct Service {
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The names in the service's route labels that are bound to its own stack, because they have resolved
-    /// there. See `control/orchestrator/src/gateway/name_bindings.rs`.
+    /// The names in the service's route labels that once resolved in its own stack, and are therefore never
+    /// looked up in other stacks. See `control/orchestrator/src/gateway/name_bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.
@@ -584,8 +583,8 @@ pub struct TaskStatus {
     /// See [`Task::is_data_elsewhere`]. This field is set only in a node's report.
     #[prost(bool, tag = "8")]
     pub is_data_elsewhere: bool,
-    /// Whether the task's DNS names resolve while it is still STARTING. That is the case if it has no health
-    /// check. Only the node knows whether the image has a check.
+    /// Whether the task's DNS names resolve while it is still STARTING. True if the task has no health check.
+    /// The node reports this, because only the node knows whether the image defines a check.
     #[prost(bool, tag = "9")]
     pub resolves_early: bool,
 }

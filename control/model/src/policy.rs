@@ -26,18 +26,19 @@ pub struct WorkloadAssignment {
     /// The value of [`INGRESS_LABEL`].
     #[prost(string, optional, tag = "4")]
     pub ingress: Option<String>,
-    /// The value of [`EGRESS_LABEL`]. Only a task's own node gets it.
+    /// The value of [`EGRESS_LABEL`]. It is sent only to the task's own node.
     #[prost(string, optional, tag = "5")]
     pub egress: Option<String>,
     /// Whether violations of the rules are only reported.
     #[prost(bool, tag = "6")]
     pub audit: bool,
-    /// Whether `name` is that of a plain container, not of a service.
+    /// Whether `name` refers to a plain container instead of a service.
     #[prost(bool, tag = "7")]
     pub is_container: bool,
 }
 
-/// The published ports of a service that has an allow list. Nodes get these only if the swarm has any policy.
+/// The published ports of a service that has an allow list. Sent to nodes only if the swarm uses network
+/// policy.
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct RestrictedPortsAssignment {
@@ -50,16 +51,17 @@ pub struct RestrictedPortsAssignment {
     #[prost(message, optional, tag = "3")]
     pub floating_ip: Option<Address>,
     /// Whether ingress rules or isolation protect the service. If so, the ports are closed to all containers
-    /// on overlay networks. Otherwise, they are closed only to confined containers.
+    /// on overlay networks. Otherwise, they are closed only to containers that are restricted by isolation or
+    /// egress rules.
     #[prost(bool, tag = "4")]
     pub is_protected: bool,
 }
 
-/// The isolation of a network: a stack reaches only its own services there.
+/// A network's isolation settings. On an isolated network, a stack can reach only its own services.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NetworkIsolation {
-    /// The names of the services that may connect to all stacks, besides the gateway.
+    /// The names of the services that may connect to all stacks. The gateway always may.
     #[prost(string, repeated, tag = "1")]
     pub proxies: Vec<String>,
     /// Whether violations are only reported.
@@ -83,7 +85,8 @@ pub struct IsolateNetwork {
 pub struct PolicyViolation {
     /// The service or plain container that opened the connection.
     pub from: String,
-    /// The service or plain container that was called. Empty for a destination outside the network.
+    /// The service or plain container that the connection was addressed to. Empty for a destination outside
+    /// the network.
     pub to: String,
     /// The label that has the rule.
     pub rule: String,

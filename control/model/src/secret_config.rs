@@ -75,7 +75,7 @@ pub struct Payload {
     /// The earlier contents, in the order in which they were replaced.
     #[prost(message, repeated, tag = "5")]
     pub old_contents: Vec<OldContent>,
-    /// The Raft index of the last update that supplied content, even an unchanged one.
+    /// The Raft index of the last update that included content, even if the content was unchanged.
     #[prost(uint64, tag = "6")]
     pub written_index: u64,
     /// The highest revision so far. A revision is never reused, because nodes cache contents by revision.

@@ -60,8 +60,8 @@ pub struct BackupRepository {
     /// The default schedule for services that do not set their own, or `off`.
     #[prost(string, tag = "2")]
     pub schedule: String,
-    /// The SHA-256 of a random password that Skep generated. Cleared once a user confirms that the password
-    /// is stored elsewhere.
+    /// The SHA-256 of the repository password, if Skep generated that password. Cleared once a user confirms
+    /// that they have saved the password.
     #[prost(bytes = "vec", tag = "3")]
     pub unconfirmed_password: Vec<u8>,
     /// When this repository was configured. The state machine (`apply`) sets this field and the following

@@ -11,8 +11,8 @@ pub const ALL_VOLUMES: &str = "*";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The requested volumes, by name. A missing volume is listed only if it could not be created on this
-    /// node.
+    /// The requested volumes, by name. A volume that does not exist is listed only if creating it on this
+    /// node would fail.
     pub volumes: BTreeMap<String, InventoryVolume>,
     /// For each volume, the id of the file system that holds it or would hold it.
     pub disks: BTreeMap<String, u64>,
@@ -29,6 +29,7 @@ pub struct InventoryVolume {
     pub is_empty: bool,
     /// Whether the volume holds old data that a move has kept.
     pub is_retained: bool,
-    /// Why a move can neither read nor replace the volume. Messages print this text after the volume's name.
+    /// The reason why a move cannot read or replace the volume. Messages print this text after the volume's
+    /// name.
     pub failed_precondition: Option<String>,
 }

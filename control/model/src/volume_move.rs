@@ -117,7 +117,7 @@ pub struct RecoveryPoint {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoveStatus {
     /// Whether the node is ready. The target is ready once it accepts connections. The source is ready once
-    /// so little data remains to copy that the tasks may stop.
+    /// the data left to copy is small enough to stop the tasks.
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     /// The target's TCP port; 0 if the target can only be reached through a manager.
@@ -203,7 +203,7 @@ pub struct MoveAssignment {
     pub is_source: bool,
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
-    /// When the move was requested. Old data that a node keeps has this time in its name.
+    /// When the move was requested. If a node retains old data, this time becomes part of that data's name.
     #[prost(int64, tag = "5")]
     pub created_at: Timestamp,
     #[prost(message, required, tag = "6")]

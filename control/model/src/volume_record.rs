@@ -45,8 +45,8 @@ pub struct VolumeRecord {
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The earlier generation whose data was considered lost, or 0. If the node turns out to have that data
-    /// after all, it keeps using the data and ignores `source`.
+    /// The earlier generation whose data was considered lost, or 0. If the node still has that generation, it
+    /// keeps using the data and ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
     /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
@@ -164,8 +164,8 @@ pub struct VolumeMarker {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// The [`BackupRef::number`] of a backup that the data is at least as new as. A disk that was rolled back
-    /// has a lower number.
+    /// A [`BackupRef::number`]. The data is at least as new as the backup with this number. On a disk that
+    /// was rolled back, the number is lower than expected.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
     /// Whether this generation was restored from a backup.
@@ -181,8 +181,8 @@ impl VolumeMarker {
     }
 }
 
-/// A copy of a volume's data other than the recorded one. The copy is on another node, or has an unexpected
-/// marker.
+/// An additional copy of a volume's data. It differs from the recorded copy because it is on another node, or
+/// has an unexpected marker.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct VolumeReplica {

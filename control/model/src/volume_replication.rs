@@ -31,8 +31,8 @@ pub struct VolumeReplication {
     pub interval: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
-    /// When the standby copy expires. It is then removed, unless the source is unavailable. `None` while a
-    /// task needs the replication.
+    /// When the standby copy expires. An expired copy is removed, unless the source is unavailable. `None`
+    /// while a task needs the replication.
     #[prost(int64, optional, tag = "7")]
     pub expires_at: Option<Timestamp>,
     /// Whether the label `skep.volume.replication-nodes` no longer allows the standby node. The source then
@@ -50,8 +50,8 @@ pub struct VolumeReplication {
     /// two.
     #[prost(int64, tag = "11")]
     pub actual_interval: Nanos,
-    /// The recovery points in the standby node's history at which the data had changed, oldest first. The
-    /// standby node may have more.
+    /// The standby node's recovery points, oldest first. Lists only points at which the data had changed. The
+    /// standby node may have more points.
     #[prost(int64, repeated, tag = "12")]
     pub recovery_points: Vec<Timestamp>,
 }
@@ -171,7 +171,8 @@ impl fmt::Debug for LeaseTerms {
     }
 }
 
-/// Sets the default replication interval for services without a label. 0 turns their replication off.
+/// Sets the default replication interval, which applies to services without a replication label. 0 disables
+/// replication for these services.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetReplicationInterval {
     #[prost(int64, tag = "1")]

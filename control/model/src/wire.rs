@@ -1,5 +1,5 @@
 //! Lets prost's derive macros encode ids as protobuf strings. The macros accept only `String` in a `string`
-//! field, but they can be pointed at a stand-in for the `prost` crate, which this module is.
+//! field, but they can use another module in place of the `prost` crate. This module is that replacement.
 //!
 //! A message with ids has the attribute `#[prost(prost_path = "skep_model::wire")]`, and declares each id as
 //! `message, required` or `message, repeated`. In a oneof and as the key of a map, an id is declared as
@@ -166,7 +166,8 @@ pub mod encoding {
             check_wire_type(WireType::LengthDelimited, wire_type)?;
             let mut value = F::default();
             value.merge_value(wire_type, buf, context)?;
-            // `encode` leaves an empty id out of a list too, so a snapshot could not preserve one.
+            // Drop empty ids. `encode` omits them from lists, so an empty id that was kept here would be lost
+            // in the next snapshot.
             if !value.is_absent() {
                 values.push(value);
             }

@@ -127,7 +127,7 @@ fn common_assignments(state: &ClusterState) -> Assignments {
 }
 
 /// Builds a node's volume assignments. They may depend on anything in the state, so the leader rebuilds them
-/// for every node whenever the state changes. This function must be very cheap for a node without volume
+/// for every node on every change. This function must therefore be very cheap for a node that has no volume
 /// assignments.
 fn volume_assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     let mut assignments = backups::assignments::assignments(state, node_id);

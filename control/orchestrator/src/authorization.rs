@@ -1,6 +1,6 @@
 //! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as
 //! managers. `control/manager/proto/` lists the methods. Errors such as "the node was removed from the swarm"
-//! and "the node's certificate ended on ..." come from here.
+//! and "the node's certificate expired on ..." come from here.
 //!
 //! The replicated state decides what a caller may do. A certificate only proves which node is calling,
 //! because a demoted or removed node still has its certificate. There is one exception. If a manager is new
@@ -167,8 +167,9 @@ impl View<'_> {
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (remains_manager || self.is_member)
     }
 
-    /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a
-    /// new Raft id in a new generation. The lost host must not come back as the same node.
+    /// Whether the certificate belongs to a host that `skep restore` has replaced. The old host must not come
+    /// back as the same node. Its certificate is recognizable, because a restore gives the node a new Raft id
+    /// in a new generation.
     fn is_from_replaced_host(&self, node: &Node, subject: &Subject) -> bool {
         let is_older = subject.since.generation < log_position(self.state).generation;
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id

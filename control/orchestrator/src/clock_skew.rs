@@ -56,8 +56,7 @@ pub fn skew_update(recorded: i64, measured: i64) -> Option<i64> {
     has_changed.then_some(measured)
 }
 
-/// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the
-/// difference is 0.
+/// Formats a clock difference to follow the words "its clock is". Returns `None` if the difference is 0.
 pub fn format_skew(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {

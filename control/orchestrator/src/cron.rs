@@ -21,8 +21,8 @@ const HISTORY_LABEL: &str = "skep.cron.history";
 /// If the swarm has this label, Skep obeys the swarm-cronjob labels of services.
 pub const SWARM_CRONJOB_LABEL: &str = "skep.cron.swarm-cronjob";
 
-/// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an
-/// outage at night.
+/// The default max delay between the scheduled time and the start of a run. Without a limit, an outage at
+/// night could make a nightly job run at noon.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
 
@@ -104,8 +104,8 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     })
 }
 
-/// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on
-/// each node.
+/// Returns the total number of tasks in one run of the service, and how many may run concurrently. `None`
+/// means one task on each node.
 pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     let same = |count: u64| ReplicatedJob {
         max_concurrent: count,

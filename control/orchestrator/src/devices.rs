@@ -1,5 +1,6 @@
-//! Parses the container label `skep.devices`, which gives tasks access to devices and GPUs. Each entry has the
-//! syntax of `docker run --device`. It is a container label, so that a change replaces the tasks.
+//! Parses the container label `skep.devices`, which gives tasks access to devices and GPUs. Each entry has
+//! the syntax of `docker run --device`. The label is on the container instead of the service, so that
+//! changing it replaces the tasks.
 
 use skep_model::{ServiceSpec, UpdateOrder};
 
@@ -71,7 +72,8 @@ fn is_cdi_name(text: &str) -> bool {
         .is_some_and(|(class, name)| is_word(vendor, "-_.") && is_word(class, "-_.") && is_word(name, "-_.:"))
 }
 
-/// Warns if two tasks open a device during an update. It is not an error, because many devices can be shared.
+/// Warns if a `start-first` update would let the old and the new task use a device at the same time. This is
+/// not an error, because many devices can be shared.
 pub fn warning(spec: &ServiceSpec) -> Option<String> {
     spec.update
         .filter(|update| update.order() == UpdateOrder::StartFirst)?;

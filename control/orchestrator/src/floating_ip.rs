@@ -19,8 +19,8 @@ pub const MODE_LABEL: &str = "skep.ingress.mode";
 /// label.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
-/// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner
-/// gets every lease request.
+/// The max number of owners per address. More owners would not improve failover, but would add traffic,
+/// because each owner gets every lease request.
 pub const MAX_OWNERS: usize = 8;
 
 /// Parses the service's mode label. If the label is invalid, the error is the label's value.

@@ -196,7 +196,8 @@ pub fn is_network_in_use(state: &ClusterState, network_id: &NetworkId) -> bool {
 }
 
 /// Builds the route assignments, which describe the gateway and every service that has gateway labels.
-/// Services without a route are included, so that `skep gateway on --dry-run` can try other settings.
+/// Includes services that currently have no route, so that `skep gateway on --dry-run` can preview other
+/// settings.
 pub fn routes(state: &ClusterState) -> Assignments {
     let mut assignments = Assignments::default();
     let host_index = build_host_index(state, route_networks(state, is_strict(state)));

@@ -227,8 +227,8 @@ fn update_failed(_: &ClusterState, service_tasks: &ServiceTasks) -> Option<Healt
     let service = service_tasks.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
-    // Report only automatic rollbacks, which can be recognized because they drop the previous spec. A manual
-    // rollback is not an issue, because the user requested it.
+    // Report only automatic rollbacks, because the user already knows about a manual one. Only an automatic
+    // rollback drops the previous spec.
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state.as_str() {
         _ if !service_tasks.is_long_running() => return None,
@@ -253,7 +253,7 @@ fn last_task_error<'a>(service_tasks: &ServiceTasks<'a>) -> Option<&'a str> {
     let tasks = service_tasks.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
-    // Prefer the error of a task that should still be running, because that error is the most relevant.
+    // Prefer the error of a task that should still be running.
     let newest = failed.max_by_key(|task| (should_run(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
 }

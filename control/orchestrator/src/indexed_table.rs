@@ -53,8 +53,8 @@ pub enum By {
 }
 
 impl By {
-    /// Whether the index stores the objects for this kind of key, and not only their ids. That makes reading
-    /// faster, but each change of an object must then write to the index.
+    /// Whether the index stores whole objects for this kind of key, instead of only their ids. Reads are then
+    /// faster, but every change of an object must also update the index.
     fn holds_objects(self) -> bool {
         self == By::Service
     }
@@ -69,8 +69,7 @@ pub trait Indexed: Clone {
 /// An entry of the index. The entries of one key are adjacent, ordered by id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// The hash of `by` and `text`. It only determines the order of the entries, so other builds may use
-    /// another hash function.
+    /// The hash of `by` and `text`. It only orders the entries, so it need not be stable across builds.
     hash: u64,
     id: Box<str>,
     by: By,
@@ -195,8 +194,8 @@ fn hash(by: By, text: &str) -> u64 {
     hasher.finish()
 }
 
-/// A guard for modifying an object in a table. The object is copied at the first write, so an object that is
-/// only read is not replaced.
+/// A guard for modifying an object in a table. The object is copied on the first write. If nothing is
+/// written, the table keeps the original object.
 pub struct Edit<'a, T: Indexed, K: RecordKey> {
     table: &'a mut Table<T, K>,
     id: K,

@@ -148,7 +148,7 @@ impl<'a> Subnets<'a> {
     }
 }
 
-/// Whether a node's route is so narrow that the addresses in the route are probably in use.
+/// Whether a node's route is specific enough to assume that its addresses are in use.
 pub fn is_narrow_route(network: &IpNet) -> bool {
     network.prefix_len() > 8
 }

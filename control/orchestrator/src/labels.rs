@@ -23,7 +23,7 @@ pub use scope::Scope;
 pub use table::{LABELS, Label};
 
 const PREFIX: &str = "skep.";
-/// Longer keys get no suggestion, because comparing them is slow.
+/// The max length of a key for which a correction is suggested. Comparing longer keys is slow.
 const MAX_SUGGESTION_KEY_LEN: usize = 128;
 /// The max number of labels in the warnings about one object.
 const MAX_WARNINGS: usize = 5;

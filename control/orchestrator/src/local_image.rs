@@ -9,12 +9,12 @@ use crate::constraint;
 use crate::state::{By, ClusterState, has_ended, is_assigned, should_run};
 use crate::volume::moves;
 
-/// If this label is true, the service's image is the one on the manager that serves the request. If it is
+/// If this label is true, the service uses the local image of the manager that serves the request. If it is
 /// false, every node pulls the image.
 pub const LABEL: &str = "skep.image.local";
-/// The start of every [`LocalImage::reference`]. No registry has this host name.
+/// The prefix of every [`LocalImage::reference`]. No registry has this host name.
 pub const PREFIX: &str = "skep.local/";
-/// The start of the error of a task whose node could not get the image.
+/// The prefix of a task's error if its node could not fetch the image.
 pub const FETCH_FAILED: &str = "cannot fetch the local image";
 
 /// Builds the [`LocalImage::reference`] for a tag. `digest` is hexadecimal.
@@ -40,8 +40,8 @@ fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
     constraint::first_unmet(texts, node).is_none()
 }
 
-/// The ids of the nodes that run the service now, and could run `spec` with `image`. Includes nodes that report a
-/// full disk, because an update would stop their tasks.
+/// The ids of the nodes that run the service now, and could run `spec` with `image`. Includes nodes that
+/// report a full disk, because an update stops the tasks on these nodes too.
 pub fn running_nodes<'a>(
     state: &'a ClusterState,
     service_id: &ServiceId,
@@ -56,8 +56,9 @@ pub fn running_nodes<'a>(
         .collect()
 }
 
-/// The ids of the nodes that could keep a further copy, best first. Managers come first, because they can
-/// read all of the swarm's data anyway. A worker must meet the constraints, because an image may hold secrets.
+/// The ids of the nodes that could store an additional copy of the image, best first. An image may contain
+/// secrets, so a worker qualifies only if it meets the service's constraints. Managers come first, because
+/// they can read all of the swarm's data anyway.
 pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &LocalImage) -> Vec<&'a NodeId> {
     let nodes = state.ready_nodes();
     let mut nodes =
@@ -67,8 +68,9 @@ pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &Lo
     nodes.into_iter().map(|node| &node.id).collect()
 }
 
-/// The references of the images that a node may fetch and must keep: those of its tasks, those of tasks that
-/// are moving to it, and its copies for the current and the previous spec of each service.
+/// The references of the images that a node may fetch and must keep. These are the images of its tasks and of
+/// tasks that are moving to it. Also includes the copies that the node stores for each service's current and
+/// previous spec.
 pub fn assigned(state: &ClusterState, node_id: &NodeId) -> BTreeSet<String> {
     let tasks = state.tasks.by(By::Node, node_id);
     let of_tasks = tasks.filter_map(|task| task.spec.container.local_image.as_deref());

@@ -57,13 +57,13 @@ pub fn take_over(
     };
     let cluster = Arc::make_mut(cluster);
     let node = Arc::make_mut(node);
-    // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would
-    // leave no time to downgrade nodes.
+    // Restart the waiting period for the next feature level. With an old backup, the period would already be
+    // over, which would leave no time to downgrade nodes.
     if let Some(since) = &mut cluster.next_level_since {
         *since = now;
     }
-    // If the state was migrated from Docker Swarm, it has never run on Skep, and needs no warning about the
-    // age of its data.
+    // A state that was migrated from Docker Swarm has never run on Skep, so skip the warning about the age of
+    // its data.
     if node.imported_role.take().is_some() {
         cluster.restored = None;
     }

@@ -1,4 +1,4 @@
-//! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was made anew
+//! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was recreated
 //! from the data of one manager". The warning gives the age of that data. `control/api/src/swarm.rs` decides
 //! how long `docker info` shows the warning.
 

@@ -65,7 +65,7 @@ pub fn is_internal(spec: &PayloadSpec) -> bool {
         || spec.labels.keys().any(is_marked)
 }
 
-/// Refuses to replace the content of an internal secret or config. Its readers cache the content by id.
+/// Refuses to replace the content of an internal secret or config, because Skep caches that content by id.
 pub fn check_replaceable(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
     if is_internal(spec) {
         return Err(invalid(format!(

@@ -176,8 +176,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         Some(old.last_entry().1.clone())
     }
 
-    /// Calls `change` with a list whose only element is the root, if there is one. Then adds or removes tree
-    /// levels, so that the new root has at least two children or is a single entry.
+    /// Calls `change` with a list that holds only the root, or with an empty list if the map is empty. Then
+    /// adds or removes tree levels, so that the new root has at least two children or is a single entry.
     fn modify_root<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);

@@ -14,8 +14,8 @@ use crate::shared_map::Records;
 /// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// The parsed subnets and node addresses of some earlier `ClusterState`. The cache is never persisted.
-/// [`SubnetCache::updated`] gives the same result however old the cache is.
+/// The parsed subnets and node addresses of an earlier `ClusterState`. The cache is never persisted. The
+/// result of [`SubnetCache::updated`] does not depend on the age of the cache.
 #[derive(Clone, Default)]
 pub struct SubnetCache {
     nodes: Records<Node, NodeId>,

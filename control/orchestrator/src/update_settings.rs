@@ -5,13 +5,13 @@ use skep_model::*;
 
 use crate::labels;
 
-/// This label limits how long a new task may take to start running. After that time, the update is stopped,
-/// or the old task on a drained node stops. `0` means no limit.
+/// This label limits how long a new task may take to start running. When the deadline passes, an update is
+/// stopped. During a node drain, the old task is stopped instead. `0` means no limit.
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 
 /// This label limits how long a stopping task may keep its open connections before it gets the stop signal.
-/// The time counts from when the task gets no new traffic.
+/// The time starts when the task stops getting new traffic.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
 

@@ -1,6 +1,6 @@
 //! The hickory zone handler for one of the swarm's zones. Chooses the records and their TTL.
 //!
-//! Hickory's `InMemoryZoneHandler` does not fit: it scans the whole zone for each negative answer, which
+//! Hickory's `InMemoryZoneHandler` is unsuitable: it scans the whole zone for each negative answer, which
 //! makes floods expensive, and it always returns addresses in the same order.
 
 use std::collections::BTreeSet;
@@ -114,8 +114,8 @@ impl Zone {
             .collect()
     }
 
-    /// Returns the SOA record. Its last number is the TTL of negative answers (RFC 2308). The other numbers
-    /// do not matter, because no server transfers the zone.
+    /// Returns the SOA record. Its MINIMUM field is the TTL of negative answers (RFC 2308). The serial and
+    /// the timers do not matter, because no server transfers the zone.
     fn soa(&self) -> RData {
         let server = self.qualify_or_origin(SERVER);
         let admin = self.qualify_or_origin("hostmaster");

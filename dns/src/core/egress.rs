@@ -24,7 +24,8 @@ pub struct Egress {
     /// The allowed names in lower case without a final dot, each with its identity. `*.example.com` matches
     /// all names below `example.com`.
     pub patterns: Vec<(String, u64)>,
-    /// Whether other names are forwarded too, because the rules allow the internet or only report.
+    /// Whether names that match no pattern are forwarded too. This is the case if the rules allow the
+    /// internet, or if violations are only reported.
     pub forwards_all: bool,
 }
 
@@ -36,7 +37,7 @@ impl Egress {
             .patterns
             .iter()
             .filter(move |(pattern, _)| match pattern.strip_prefix('*') {
-                // An escaped dot is part of a label, so such a name is in the parent's zone.
+                // An escaped dot does not separate labels: `a\.example.com` is not below `example.com`.
                 Some(suffix) => name
                     .strip_suffix(suffix)
                     .is_some_and(|rest| !rest.is_empty() && !rest.ends_with('\\')),
@@ -45,14 +46,15 @@ impl Egress {
         matching.map(|(_, identity)| *identity)
     }
 
-    /// Whether a query for `name` may leave the node. Queries themselves can carry data.
+    /// Whether a query for `name` may leave the node. This is restricted because a container could exfiltrate
+    /// data in the query itself.
     pub fn may_forward(&self, name: &str) -> bool {
         self.forwards_all || self.matching(name).next().is_some()
     }
 }
 
 /// The addresses of `name` in a response, each with its TTL in seconds. Follows CNAME records from `name`
-/// only. Leaves out the addresses that a name must never open.
+/// only. Omits the addresses that an allowed name must never give access to (see `is_host_service`).
 pub(crate) fn addresses(name: &Name, response: &Message) -> Vec<(IpAddr, u32)> {
     let mut name = name;
     let mut found = Vec::new();
@@ -73,8 +75,8 @@ pub(crate) fn addresses(name: &Name, response: &Message) -> Vec<(IpAddr, u32)> {
     found
 }
 
-/// Whether the address leads to the host itself or to a cloud's metadata. Whoever controls an allowed name
-/// could otherwise point it there.
+/// Whether the address belongs to the host itself or to a cloud's metadata service. Without this check, the
+/// owner of an allowed name could give containers access to such an address.
 fn is_host_service(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_loopback() || METADATA_V4.contains(&v4.octets()),

@@ -135,7 +135,8 @@ fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>>
         .map(|task| task.address)
         .filter(is_visible);
     let addresses: Vec<IpAddr> = running.iter().copied().chain(starting).collect();
-    // A name of another stack must not hide the same name on the client's next network.
+    // If the client may see none of the addresses, treat the name as absent. Otherwise, another stack's name
+    // would shadow the same name on the client's next network.
     (all.is_empty() || !addresses.is_empty()).then_some(addresses)
 }
 
@@ -158,8 +159,8 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Looku
     })
 }
 
-/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because the address after a dead
-/// one would get all of the dead address's clients.
+/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because all clients of a dead
+/// address would fall back to the same next address.
 pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     let mut state = seed;
     for last in (1..addresses.len()).rev() {

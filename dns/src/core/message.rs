@@ -60,8 +60,8 @@ pub(crate) fn parse_query(
         return Err(None);
     }
     let malformed = || Some(bare_reply(header, ResponseCode::FormErr));
-    // Check the counts before parsing, because the parser allocates for as many questions and records as the
-    // header claims.
+    // Check the header's counts before parsing, because the parser allocates memory for as many questions and
+    // records as the header claims.
     let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
     if count(4) != 1 || (count(6) + count(8) + count(10)) * MIN_RECORD_SIZE > bytes.len() {
         return Err(malformed());

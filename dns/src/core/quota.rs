@@ -14,7 +14,7 @@ const CLIENT_RATE: u64 = 500;
 /// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a
 /// network by spoofing many of its addresses.
 const NETWORK_RATE: u64 = 5000;
-/// The size of a token bucket, expressed as the seconds that it takes to fill.
+/// The capacity of a token bucket, in seconds' worth of queries at the allowed rate.
 const BURST_S: u64 = 2;
 /// Max number of clients that are tracked.
 const MAX_CLIENTS: usize = 10_000;

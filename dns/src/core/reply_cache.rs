@@ -18,8 +18,8 @@ const ID_LEN: usize = 2;
 /// Caches encoded replies, keyed by client and by the query without its id.
 #[derive(Debug, Default)]
 pub struct ReplyCache {
-    /// The table that the replies came from. The reference is weak, because each idle listener would
-    /// otherwise keep an old table in memory.
+    /// The table that the replies came from. The reference is weak, so that an idle listener does not keep an
+    /// old table in memory.
     table: Weak<Table>,
     count: usize,
     entries: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
@@ -60,8 +60,8 @@ impl ReplyCache {
     }
 }
 
-/// Whether a reply is authoritative (so not from upstream) and has at most one answer. Several answers are
-/// shuffled for each query.
+/// Whether a reply is authoritative (so not from upstream) and has at most one answer. A reply with several
+/// answers is not cached, because their order is shuffled for each query.
 fn is_cacheable(reply: &[u8]) -> bool {
     reply.len() > 8 && reply[2] & 4 != 0 && reply[6] == 0 && reply[7] <= 1
 }

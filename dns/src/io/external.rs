@@ -120,8 +120,8 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
         }
     }
     if kind == Type::STREAM {
-        // SO_REUSEADDR lets a restart bind despite connections in TIME_WAIT. On UDP, it would hide that
-        // another process has the port.
+        // SO_REUSEADDR lets a restart bind despite connections in TIME_WAIT. It is not set for UDP, where
+        // `bind` could then succeed although another process has the port.
         socket.set_reuse_address(true)?;
     } else {
         send_buffer::enlarge(&socket)?;

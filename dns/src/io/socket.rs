@@ -65,8 +65,8 @@ impl Target<'_> {
     }
 }
 
-/// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the
-/// namespace that it has entered. The socket stays in that namespace too.
+/// Opens a socket in the container's namespace. Entering a namespace affects the whole thread, so this uses a
+/// short-lived thread. The socket stays in the namespace after the thread exits.
 async fn open_in_namespace(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {
     let (sender, receiver) = oneshot::channel();
     let server = server.clone();

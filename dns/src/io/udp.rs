@@ -38,8 +38,8 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
                 log_panic(done);
                 continue;
             }
-            // Stop reading while there are too many tasks. An evicted query's task takes a moment to end, and
-            // a flood must not start more meanwhile.
+            // Stop reading while there are too many async tasks. The task of an evicted query takes a moment
+            // to end, so a flood could otherwise spawn tasks faster than they end.
             ready = socket.readable(), if pending.len() < 2 * PENDING_LIMITS.max_total => ready,
         };
         if let Err(error) = ready.and_then(|()| {
@@ -55,7 +55,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
             warn!(error = %chain(&error), "receive a DNS query over UDP");
             tokio::time::sleep(ERROR_RETRY_DELAY).await;
         }
-        // Waiting for readiness never yields while queries keep coming. Without this, each flooding container
+        // `readable()` never yields while queries keep arriving. Without this call, each flooding container
         // would occupy a thread.
         tokio::task::coop::consume_budget().await;
     }

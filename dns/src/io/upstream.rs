@@ -5,8 +5,8 @@
 //! a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452;
 //! draft-vixie-dnsext-dns0x20).
 //!
-//! If a container is configured with DNS servers of its own, its queries are forwarded to them. Those answers
-//! are not cached, because other containers may get other answers.
+//! If a container is configured with its own DNS servers, its queries are forwarded to those servers. Those
+//! answers are not cached, because other containers may get other answers.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,8 +31,8 @@ const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::fr
 /// Timeout for a query to a [`ContainerResolver`]. That server may first have to wait for one of its
 /// upstreams to time out (4 s for Docker's resolver).
 const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for pending upstream queries. The grace period before a query may be evicted is the first round's
-/// timeout. A query without a response by then will probably never get one.
+/// Limits for pending upstream queries. A query may be evicted once the first round's timeout has passed,
+/// because by then it will probably never get a response.
 pub const PENDING_LIMITS: Limits = Limits {
     max_total: 512,
     max_per_client: 64,

@@ -73,7 +73,7 @@ drop_reasons! {
     Isolated = 44, "to another stack on an isolated network (skep net isolate)";
     IngressRule = 45, "sender that the receiver's label skep.network.from does not name";
     EgressRule = 46, "destination that the sender's label skep.network.out does not name";
-    /// Nodes are exempt from allow lists. Under network policy, their containers are not.
+    /// Nodes are exempt from allow lists, but containers that are subject to network policy are not.
     RestrictedPort = 47, "container to a published port with an allow list, under network policy";
     UnknownWorkload = 48, "network policy applies, and this node does not know the container's service yet";
     /// This reason and the next are the IPv6 equivalents of `SpoofedArp` and `ArpUnknown`.

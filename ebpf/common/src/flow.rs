@@ -8,7 +8,7 @@
 //!
 //! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry
 //! only that tuple. To build the key for a packet from the client, the program needs a task. It tries the
-//! task that the client's row in the load-balancing table names, or the task in the flow's route
+//! task from the client's row in the load-balancing table, or the task from the flow's route
 //! (`flow_route.rs`).
 //!
 //! A client may connect from one source port to several nodes at once, and all these connections may reach

@@ -16,7 +16,7 @@ pub const TCP_ACK: u8 = 16;
 /// `FlowValue::sequence` is updated only after this many bytes of the client's data, so that few packets
 /// write to the flow.
 const SEQUENCE_STEP: u32 = 1 << 16;
-/// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers one step plus
+/// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers `SEQUENCE_STEP` plus
 /// unacknowledged data.
 const MAX_AHEAD: u32 = 1 << 18;
 
@@ -66,8 +66,8 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
     if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
         return false;
     }
-    // The handshake is complete, so clear any earlier reset. It was forged, or was the task's response to a
-    // forged packet.
+    // The handshake is complete, so clear any earlier reset. That reset was forged, or was the task's
+    // response to a forged packet.
     flow.forward = SEEN | end;
     flow.reverse &= !RST;
     flow.sequence = segment.sequence;
@@ -79,7 +79,7 @@ const fn closes(segment: &Segment) -> u8 {
     if segment.flags & TCP_FIN != 0 { FIN } else { 0 }
 }
 
-/// Whether the task expects this sequence number from its client, as far as the flow knows.
+/// Whether this is a sequence number that the task expects from its client, according to the flow's state.
 #[inline(always)]
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
     // After the task's FIN, `sequence` no longer tracks the client. The flow expires within minutes anyway.
@@ -113,7 +113,8 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         return;
     }
     if segment.flags & TCP_SYN != 0 {
-        // Start afresh on a SYN-ACK. The entry may be left from an earlier connection whose end was not seen.
+        // Reset the state on a SYN-ACK. The entry may be left from an earlier connection whose end was not
+        // seen.
         flow.forward = 0;
         flow.reverse = SEEN;
         flow.sequence = segment.sequence.wrapping_add(1);
@@ -221,8 +222,8 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,
-        // The reset may be forged. A task does not respond to a reset outside of its window, so keep the flow
-        // for longer than the two hours of TCP's keepalive.
+        // The reset may be forged. A task silently ignores a reset outside its window, so the connection may
+        // still be open. Keep the flow for longer than TCP's keepalive time of two hours.
         TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 => 120,

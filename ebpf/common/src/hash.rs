@@ -31,7 +31,8 @@ pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16,
 pub fn client_hash(seed: u64, client: &Address) -> u64 {
     let w = &client.words_be;
     let high = ((u32::from_be(w[0]) as u64) << 32) | u32::from_be(w[1]) as u64;
-    // The upper half of a mapped IPv4 address is 0. NAT64 puts an IPv4 client behind 64:ff9b::/96 (RFC 6052).
+    // The upper half of a mapped IPv4 address is 0. NAT64 embeds an IPv4 client's address in 64:ff9b::/96
+    // (RFC 6052).
     let is_v4 = high == 0 || high == 0x0064_ff9b_0000_0000;
     let low = if is_v4 { u32::from_be(w[3]) as u64 } else { 0 };
     mix(mix(seed ^ high) ^ low)

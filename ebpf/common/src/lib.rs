@@ -3,8 +3,8 @@
 //! [`flow_state`]).
 //!
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order
-//! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, because each layout has a pin directory
-//! of its own.
+//! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, so that the changed maps are pinned in a
+//! new directory.
 #![no_std]
 
 mod address;

@@ -9,13 +9,15 @@ use crate::flow_state::TCP;
 
 const UDP: u8 = 17;
 
-/// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint is [`crate::ENDPOINT_POLICY`].
+/// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint has the flag
+/// [`crate::ENDPOINT_POLICY`].
 pub const POLICY_OVERLAY: u32 = 1;
 /// The endpoint has egress rules.
 pub const POLICY_EGRESS: u32 = 2;
-/// The endpoint is [`Workload::CONFINED`]. In `RESTRICTED_PORTS`: the port is closed to such endpoints.
+/// The endpoint has the flag [`Workload::CONFINED`]. In `RESTRICTED_PORTS`, this bit means that the port is
+/// closed to such endpoints.
 pub const POLICY_CONFINED: u32 = 4;
-/// Some published port is closed to all endpoints. In `RESTRICTED_PORTS`: this port is one of them.
+/// At least one published port is closed to all endpoints. In `RESTRICTED_PORTS`, this bit marks such a port.
 pub const POLICY_PROTECTED: u32 = 8;
 
 /// The packet mark of a reply that egress rules would forbid. The node's firewall drops the packet unless
@@ -27,7 +29,7 @@ pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
 /// would otherwise pass the gateway's allow lists with its node's address.
 pub const CONFINED_MARK: u32 = 0x736b_0063;
 
-/// The value of `WORKLOADS`: who owns an endpoint, and which rules apply to it. The key is that of
+/// The value of `WORKLOADS`: who owns an endpoint, and which rules apply to it. The key is the same as in
 /// `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -43,7 +45,8 @@ pub struct Workload {
 impl Workload {
     /// Only the sources in `RULES` may connect to the endpoint.
     pub const INGRESS_RULES: u32 = 1;
-    /// The endpoint may connect only to the listed destinations outside its networks. Set only on its node.
+    /// The endpoint may connect only to the listed destinations outside its networks. This flag is set only
+    /// on the endpoint's own node.
     pub const EGRESS_RULES: u32 = 2;
     /// Violations of the ingress and egress rules are only reported.
     pub const AUDIT: u32 = 4;
@@ -55,10 +58,11 @@ impl Workload {
     pub const PROXY: u32 = 32;
     /// The endpoint is Skep's gateway, which may connect to every endpoint.
     pub const GATEWAY: u32 = 64;
-    /// The container has only an outside client's access to published ports and the gateway. Set only on its
-    /// node.
+    /// Published ports and the gateway treat the container like an outside client. This flag is set only on
+    /// the container's own node.
     pub const CONFINED: u32 = 128;
-    /// The container ran before its flows were tracked, so it may have connections without a flow.
+    /// The container was already running when flow tracking began, so some of its connections may have no
+    /// flow entry.
     pub const TRACKED_LATE: u32 = 256;
     /// The flags that make the data plane check and track the endpoint's traffic.
     pub const ANY_POLICY: u32 =
@@ -78,16 +82,17 @@ pub struct RuleKey {
     /// The identity of the service that has the rule.
     pub subject: u64,
     /// For an ingress rule, the identity of a service or stack. For an egress rule, the identity of a DNS
-    /// pattern, or one of the constants. See also [`Self::HOST_PORTS`].
+    /// pattern, or one of this type's constants. See also [`Self::HOST_PORTS`].
     pub peer: u64,
 }
 
 impl RuleKey {
-    /// The peer that stands for all addresses for which [`is_public`] holds, except those of the swarm.
+    /// A value of `peer` that matches all public addresses (see [`is_public`]), except the swarm's own.
     pub const INTERNET: u64 = 1;
-    /// The entry lists the container ports that are published in host mode. See [`REPLY_ONLY_MARK`].
+    /// A value of `peer` for the entry that lists the container ports that are published in host mode. See
+    /// [`REPLY_ONLY_MARK`].
     pub const HOST_PORTS: u64 = 2;
-    /// The peer that stands for the gateway's addresses in overlay networks.
+    /// A value of `peer` that matches the gateway's addresses in overlay networks.
     pub const GATEWAY: u64 = 3;
 }
 
@@ -142,7 +147,7 @@ impl Ports {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct EgressKey {
-    /// The service's identity. For IPv6 it is inverted, so that `::/0` matches no IPv4-mapped address.
+    /// The service's identity. For IPv6 its bits are inverted, so that `::/0` matches no IPv4-mapped address.
     pub subject: u64,
     pub address: Address,
 }

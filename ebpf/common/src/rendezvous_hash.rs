@@ -1,9 +1,10 @@
 //! Ranks a service's tasks for one row of a published port's table, by rendezvous hashing. All nodes must
 //! compute the same rows.
 //!
-//! A row lists [`COLUMNS`] tasks on different nodes: the best task of each of the best nodes. Draining tasks
-//! rank below all other tasks. The loader fills tables with rows. The eBPF programs compute a row themselves
-//! if the port has no table, or if they need the row of an earlier version of the task list.
+//! A row lists [`COLUMNS`] tasks on different nodes: each node is ranked by its best task, and the row takes
+//! that task from each of the top nodes. Draining tasks rank below all other tasks. The loader fills tables
+//! with rows. The eBPF programs compute a row themselves if the port has no table, or if they need the row of
+//! an earlier version of the task list.
 
 use crate::hash::weight;
 use crate::{COLUMNS, NO_TASK, Row, TASK_DRAINING, TaskValue};
@@ -88,8 +89,8 @@ impl Ranking {
         if carried.score <= self.columns[COLUMNS - 1].score {
             return;
         }
-        // Insert the task in sorted order. Stop at a column that has a task of the same node, so that only
-        // the better of the two stays.
+        // Insert the task in sorted order. Stop at a column that has a task of the same node, so that the row
+        // keeps only that node's better task.
         for column in &mut self.columns {
             let previous = *column;
             if carried.score > previous.score {
@@ -138,8 +139,8 @@ impl Ranking {
 }
 
 /// Like `columns.get(index)`, but accepted by the verifier of Linux 6.1. The compiler may bounds-check one
-/// copy of a narrow index and use another, and that verifier does not link the two. The volatile read leaves
-/// only one copy.
+/// copy of a narrow index and use another, and that verifier does not know that the copies are equal. The
+/// volatile read leaves only one copy.
 #[inline(always)]
 pub fn column_of<T>(columns: &[T; COLUMNS], index: usize) -> Option<&T> {
     // SAFETY: a reference is valid for reads.

@@ -115,8 +115,8 @@ pub struct SourceValue {
 pub const NETWORK_INTERNAL: u32 = 1;
 /// `NetworkValue::flags`: this is an ingress network, on which tasks receive routing mesh flows.
 pub const NETWORK_INGRESS: u32 = 2;
-/// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to it if it is
-/// in `ENDPOINTS`.
+/// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to the network
+/// if `ENDPOINTS` lists the address.
 pub const NETWORK_SUBNETS: u32 = 4;
 
 /// `NetworkValue::flags`: packets between nodes must use the encrypted tunnel.
@@ -147,7 +147,7 @@ pub const ENDPOINT_CONTAINER: u32 = 1;
 pub const ENDPOINT_VIP: u32 = 2;
 /// `EndpointValue::flags`: the endpoint is a backend of its VIP, and accepts new flows.
 pub const ENDPOINT_SERVING: u32 = 1;
-/// `EndpointValue::flags`: its network is [`NETWORK_ENCRYPTED`].
+/// `EndpointValue::flags`: the endpoint's network has the flag [`NETWORK_ENCRYPTED`].
 pub const ENDPOINT_ENCRYPTED: u32 = 2;
 /// `EndpointValue::flags`: network policy applies to the endpoint, so its traffic is checked and tracked.
 pub const ENDPOINT_POLICY: u32 = 4;
@@ -246,8 +246,8 @@ pub const ADDRESS_LIFETIME_NS: u64 = 10_000_000_000;
 pub struct LocalAddressValue {
     /// The address to which a socket's destination is translated if it dials this local address.
     pub placeholder_be: u32,
-    /// 1 if outside clients also reach published ports at this address. 0 for a bridge's address, for
-    /// example.
+    /// 1 if outside clients also reach published ports at this address. Otherwise 0, as for a bridge's
+    /// address.
     pub outside: u32,
 }
 
@@ -306,9 +306,9 @@ pub const NO_ROWS: u32 = u32::MAX;
 
 /// The resolution of [`PublishedValue::version`]. 32 bits last for 17 years of uptime.
 pub const VERSIONS_PER_S: u32 = 8;
-/// How long after a change of the task list other nodes may still lack a route to a displaced flow
-/// (`flow_route.rs`), in seconds. This covers several lost announcements, and the time until the managers
-/// give up on a node whose agent is down.
+/// For this many seconds after the task list changes, other nodes may still lack the route to a displaced
+/// flow (`flow_route.rs`). This covers several lost announcements, and the time until the managers give up on
+/// a node whose agent is down.
 pub const SETTLE_TIME_S: u32 = 60;
 
 /// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
@@ -331,7 +331,8 @@ pub mod published {
     /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall,
     /// which forwards them.
     pub const PASSED: u32 = 16;
-    /// The port may have had [`PASSED`] earlier. TCP connections from that time still go to the firewall.
+    /// The port may have had [`PASSED`] earlier. TCP connections that were opened while it had that flag
+    /// still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
     /// The deny list has entries, so the programs look up each client.
     pub const DENY_LIST: u32 = 1 << 15;

@@ -1,9 +1,9 @@
-//! The pure functions of the loader. `contents` computes the maps' contents, `published` groups published
-//! ports, and `rows` ranks their tasks. `slots` places task lists and rows in arrays. `sizes` sizes the flow
-//! tables, and `eviction` chooses flows to evict. `sockets` lists the addresses at which local processes
-//! reach published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs
-//! to a kernel without BTF. `history` versions the task lists, and `routes` finds displaced flows.
-//! `policy` adds network policy to the contents.
+//! The pure functions of the loader. `map_contents` computes the maps' contents, and `policy` adds network
+//! policy to them. `port_groups` groups published ports, and `backend_rows` ranks their tasks.
+//! `slot_allocator` places task lists and rows in arrays. `table_sizes` sizes the flow tables, and
+//! `flow_eviction` chooses flows to evict. `local_access` lists the addresses at which local processes reach
+//! published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs to a
+//! kernel without BTF. `task_history` versions the task lists, and `flow_routes` finds displaced flows.
 
 pub mod backend_rows;
 pub mod btf_fallback;

@@ -2,7 +2,7 @@
 //! read its counters.
 //!
 //! - `attachments` attaches and upgrades the programs.
-//! - `publish` writes published ports.
+//! - `published_ports` writes published ports.
 //! - `deny_list` writes the banned clients.
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
@@ -230,7 +230,7 @@ impl Datapath {
         let local = local_addresses(tables, self.config.mesh_address);
         self.maps.egress_networks.add(&egress_networks)?;
         report.written += self.add(&desired)?;
-        // Policy comes first, so that no later error keeps a removed rule alive.
+        // Prune the policy first, so that an error in a later step cannot leave a removed rule in force.
         report.removed += self.prune_policy(&desired, &egress_networks)?;
         report.written += self.maps.local_addresses.add(&local)?;
         self.maps.set_metrics_port(tables.metrics_port)?;
@@ -259,7 +259,7 @@ impl Datapath {
         egress_networks
     }
 
-    /// Removes the rules that no longer apply, and then has open connections evaluated again.
+    /// Removes the rules that no longer apply, and then makes the programs re-evaluate open connections.
     fn prune_policy(
         &mut self,
         desired: &Contents,

@@ -91,7 +91,8 @@ pub struct Policy {
     /// The owners of endpoints, by VNI and address. If any endpoint of a network has rules, all its endpoints
     /// must be listed.
     pub workloads: BTreeMap<(u32, IpAddr), Workload>,
-    /// The endpoints whose owner is unknown, because its service was removed. They keep their previous entry.
+    /// The endpoints whose owner is unknown, because their service was removed. They keep their previous
+    /// entry.
     pub unknown: BTreeSet<(u32, IpAddr)>,
     pub rules: BTreeMap<RuleKey, PortSet>,
     /// The networks in egress rules, by the identity of the service.

@@ -3,8 +3,8 @@
 //!
 //! An attacker sends each SYN only once, with a spoofed source address. A real client that gets no response
 //! retransmits its SYN after a second (RFC 6298, 2.1). That second SYN is admitted. The check costs one table
-//! lookup, whereas a task's response costs the node twenty times as much. After a client has completed a
-//! handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
+//! lookup, whereas letting a task respond to the SYN costs twenty times as much. After a client has completed
+//! a handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
 //!
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
 //! [`UdpQuota`].

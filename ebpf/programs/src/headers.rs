@@ -88,7 +88,7 @@ pub struct Headers<A = u32> {
 }
 
 impl<A> Headers<A> {
-    /// Can this packet open a flow?
+    /// Whether this packet can open a flow.
     #[inline(always)]
     pub fn opens(&self) -> bool {
         match self.protocol {

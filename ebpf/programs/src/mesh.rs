@@ -89,7 +89,7 @@ pub fn visit<N: Node>(node: &mut N) {
     };
 }
 
-/// Continues the lookup after this node's task in the row turned out not to have the flow.
+/// Continues the lookup when this node's task in the row does not have the flow.
 #[inline(always)]
 fn find_displaced<N: Node>(node: &mut N) -> Action {
     if let Some(route) = node.route() {
@@ -133,8 +133,9 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // Refuse only if another node, as the entry node, reported that the port has not changed recently.
-        // Only the entry node knows whether it has been sending new flows elsewhere to avoid a node.
+        // Refuse only if the entry node is another node, and has reported that the port did not change
+        // recently. Only the entry node knows whether it has been sending new flows elsewhere to avoid a
+        // node.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };
@@ -156,8 +157,7 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     }
 }
 
-/// Whether this node's own row also lists this node at the position (column) at which the entry node found
-/// it.
+/// Whether this node's own copy of the row has this node in the same column as the entry node's copy.
 #[inline(always)]
 fn is_expected<N: Node>(node: &mut N) -> bool {
     let column = usize::from(node.state().cursor.column);

@@ -19,7 +19,7 @@ const LENGTH: usize = 32;
 /// The length of an advertisement's frame.
 pub const ADVERTISEMENT_LEN: usize = L3 + Address::HEADER + LENGTH;
 
-/// Does the packet belong to neighbour discovery?
+/// Whether the packet is a neighbour discovery message.
 #[inline(always)]
 pub const fn is_discovery(headers: &Headers<Address>) -> bool {
     headers.protocol == ICMPV6 && matches!(headers.icmp_type, ROUTER_SOLICITATION..=REDIRECT)

@@ -32,8 +32,8 @@ pub struct Reset {
     pub remainder: u32,
 }
 
-/// Builds the reset for a segment. `middle` is bytes 4 to 16 of its header: sequence, acknowledgement,
-/// offset, flags and window.
+/// Builds the reset for a segment. `middle` is bytes 4 to 16 of the segment's TCP header: sequence,
+/// acknowledgement, offset, flags and window.
 #[inline(always)]
 pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Reset {
     let flags = middle[9];

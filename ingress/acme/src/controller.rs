@@ -49,12 +49,13 @@ const DNS_POLL_INTERVAL: Duration = Duration::from_secs(3);
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
-/// How long an order is skipped after an error. Longer than [`SERVER_BACKOFF`], so that other orders go first
-/// afterwards.
+/// How long an order is skipped after an error. It is longer than [`SERVER_BACKOFF`], so that other orders
+/// are tried first when the server's backoff ends.
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
 /// The time between two batches of renewal info queries. A new leader must query every certificate.
 const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Seconds to wait before querying the ACME server for renewal info again, if it provided none.
+/// Seconds to wait before querying the ACME server for renewal info again, if the last query returned no
+/// info.
 const RENEWAL_INFO_RETRY_DELAY: i64 = 6 * 3600;
 
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +128,7 @@ impl Controller {
         self.manager.state()
     }
 
-    /// Takes each step that is possible now. Returns how long to wait for the next pass.
+    /// Runs all steps that are possible now. Returns how long to wait for the next pass.
     pub async fn reconcile(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
         let inventory = read_inventory(&state, &mut self.parse_cache);
@@ -294,7 +295,7 @@ impl Controller {
         Ok(acme.place_order(names, replaces).await?)
     }
 
-    /// Takes one step of a placed order. Returns how long to wait for the next step.
+    /// Advances a placed order by one step. Returns how long to wait for the next step.
     async fn advance(
         &mut self,
         context: &PassContext,
@@ -318,8 +319,8 @@ impl Controller {
             &context.inventory.challenge_responses,
             context.applied_index,
         ) {
-            // Give up a late order only if it is unfinished. If its certificate was issued while no manager
-            // was running, it is still fetched.
+            // Abandon a timed-out order only if it is unfinished. A certificate that was issued while no
+            // manager was running is still fetched.
             OrderAction::Wait
             | OrderAction::Publish(_)
             | OrderAction::Validate(_)

@@ -3,8 +3,8 @@
 //! The gateway has two kinds of process. The [`supervisor`] opens the sockets and starts a [`worker`], which
 //! serves the clients. During an upgrade, the supervisor starts a new worker before the old one exits. The
 //! supervisor does nothing else, since it cannot be replaced while the container runs. A request passes
-//! through `limits`, `accept`, `tls`, `connection`, `proxy`, `upstream`, `dial` and `access_log`, in this
-//! order. `memory_budget` and `body_tracker` limit the memory for clients.
+//! through `limits`, `accept`, `tls`, `connection`, `proxy`, `upstream`, `upstream_connections` and
+//! `access_log`, in this order. `memory_budget` and `body_tracker` limit the memory for clients.
 
 mod accept;
 mod access_log;

@@ -33,7 +33,7 @@ pub struct Options {
     show_key: bool,
 }
 
-/// Refuses a bare word such as `ls` as the file, because it is more likely meant as a subcommand.
+/// Refuses a bare word such as `ls` as the file name, because the user probably meant a subcommand.
 fn check_file_name(file: &Path) -> anyhow::Result<()> {
     let name = file.to_string_lossy();
     anyhow::ensure!(

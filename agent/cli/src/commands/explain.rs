@@ -33,7 +33,7 @@ fn format_explanations(findings: &[Explanation]) -> String {
         lines.push(finding.text.clone());
         lines.extend(fix_line(&finding.remedy, "    "));
         let nodes = &finding.nodes;
-        // The first node has the fewest problems. Show fixes only for nodes with that few problems.
+        // Show fixes only for the nodes with the fewest problems. Those nodes are listed first.
         let fewest = nodes.first().map_or(0, |node| node.reasons.len());
         for node in nodes.iter().take(MAX_NODES_SHOWN) {
             let reasons = &node.reasons;

@@ -168,7 +168,7 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
 }
 
 /// Waits until the cloud provider has moved the floating IP. The previous active node carries the traffic
-/// until then, so it must not be shut down earlier.
+/// until then, so that node must not be shut down before the move is complete.
 async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {

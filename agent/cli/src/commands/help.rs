@@ -75,7 +75,7 @@ pub fn examples(path: &str) -> Vec<&'static str> {
     EXAMPLES.lines().filter(is_match).take(MAX_EXAMPLES).collect()
 }
 
-/// The `docker` command that a user probably means by these arguments of `skep`.
+/// Returns the `docker` command that the user probably meant to run, given these `skep` arguments.
 pub fn docker_command(arguments: &[String]) -> Option<String> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let words = match words.as_slice() {

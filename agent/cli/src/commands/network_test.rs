@@ -275,7 +275,7 @@ fn log_lines(mut log: &[u8]) -> Vec<Vec<u8>> {
     text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
 }
 
-/// Records which container has which address, and why some have not started.
+/// Records which container has which address, and the reason for each container that has not started.
 async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()> {
     let names: BTreeMap<String, String> = nodes
         .iter()

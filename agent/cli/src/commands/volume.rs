@@ -154,7 +154,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             .print_unsorted(moves::fetch_all().await?, move_format::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
-            // Cancel the moves first, so that a job that cannot be cancelled does not prevent that.
+            // Cancel the moves first, so that they are cancelled even if cancelling a job fails.
             let has_moves = moves::cancel(volume).await?;
             let has_jobs = jobs::cancel(volume).await?;
             anyhow::ensure!(

@@ -1,5 +1,5 @@
-//! Describes how two specs of a service differ. The output ends up in the logs of CI systems, so it has no
-//! values that may contain a password, such as those of variables, labels and commands.
+//! Describes how two specs of a service differ. The output ends up in CI logs, so it omits values that may
+//! contain a password, such as variables, labels and commands.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use super::stack::IMAGE_LABEL;
 /// The fields whose values are shown.
 const SHOWN: [&str; 4] = ["Image", "Replicas", "Ports", "Constraints"];
 
-/// Returns one text for each changed field, such as `Replicas: 2 -> 3`. A default that is spelled out is no
-/// change.
+/// Returns one text for each changed field, such as `Replicas: 2 -> 3`. Setting a field to its default value
+/// does not count as a change.
 pub fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let old = fields(old);
     let new = fields(new);
@@ -38,7 +38,7 @@ fn changed_keys<'a>(old: &'a Map<String, Value>, new: &'a Map<String, Value>) ->
         .collect()
 }
 
-/// Returns the fields of the spec, of its task template and of its container spec on one level.
+/// Flattens the fields of the spec, its task template and its container spec into one map.
 fn fields(spec: &ServiceSpec) -> Map<String, Value> {
     let mut spec = spec.clone();
     service_defaults::insert(&mut spec);

@@ -53,12 +53,12 @@ pub fn registry(image: &str) -> Option<&str> {
     (host.contains(['.', ':']) || host == "localhost").then_some(host)
 }
 
-/// Keeps the digest and platforms of the existing service, if the file names the same image as before.
-/// Returns whether it does.
+/// Returns whether the Compose file names the same image as the existing service. If so, copies that
+/// service's digest and platforms into `spec`.
 pub fn keep(spec: &mut ServiceSpec, existing: &ServiceSpec) -> bool {
     let is_same = spec.labels.get(IMAGE_LABEL) == existing.labels.get(IMAGE_LABEL);
     let image = &existing.task.container.image;
-    // `docker service update --image` changes the image, but not the label.
+    // Compare the image too, because `docker service update --image` changes the image but not the label.
     let digest = image.strip_prefix(&spec.task.container.image);
     if !is_same || !digest.is_some_and(|digest| digest.is_empty() || digest.starts_with('@')) {
         return false;
@@ -79,7 +79,8 @@ pub fn pin(spec: &mut ServiceSpec, distribution: &Distribution) {
     let mut platforms = Vec::new();
     for ImagePlatform { architecture, os } in distribution.platforms.iter().flatten() {
         let platform = Platform {
-            // Nodes report the variant as a part of this architecture (moby/swarmkit#2294).
+            // `arm` would match no node, because nodes include the variant in the name of this architecture
+            // (moby/swarmkit#2294).
             architecture: if architecture == "arm" { "" } else { architecture }.to_string(),
             os: os.clone(),
         };
@@ -98,7 +99,7 @@ pub fn pin(spec: &mut ServiceSpec, distribution: &Distribution) {
 fn set(spec: &mut ServiceSpec, image: String, platforms: Vec<Platform>) {
     spec.task.container.image = image;
     let placement = spec.task.placement.get_or_insert_default();
-    // The key `platform` wins.
+    // The Compose key `platform` takes precedence over the image's platforms.
     if placement.platforms.is_empty() {
         placement.platforms = platforms;
     }

@@ -1,7 +1,7 @@
 //! Decides what a deployment does with each service.
 //!
-//! An unchanged service is not updated, because an update would overwrite the spec to which it can roll back.
-//! A deployment keeps no state of its own, so an interrupted one can be run again.
+//! An unchanged service is not updated, because an update would overwrite its previous spec, which a rollback
+//! needs. A deployment is stateless, so it can be run again after an interruption.
 
 use skep_model::{RestartCondition, ServiceSpec};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
@@ -41,7 +41,8 @@ impl Step {
         reasons.splice(..0, diff::describe(&existing.spec, spec));
         let counts = &existing.service_status;
         let is_idle = reasons.is_empty() && !spec.labels.contains_key(SCHEDULE_LABEL);
-        // A job that still runs is from an interrupted deployment. A migration must not be killed halfway.
+        // Rerun an unchanged job, unless it is still running from an interrupted deployment. A rerun would
+        // kill it, and it may be halfway through a database migration.
         if is_idle && is_job(spec) && counts.running_tasks == 0 {
             reasons.push("the job runs again".to_string());
         } else if is_idle && !is_job(spec) && may_give_up(spec) && counts.running_tasks < counts.desired_tasks
@@ -62,7 +63,8 @@ impl Step {
         Self { service, action }
     }
 
-    /// Whether the step must wait for the job's current run. Any update starts a new run, and kills that one.
+    /// Whether the step must wait for the job's current run to end. Any update would kill that run and start
+    /// a new one.
     pub fn must_wait(&self, tasks: &[&Task]) -> bool {
         let spec = &self.service.spec;
         matches!(self.action, Action::Update { .. })
@@ -85,7 +87,8 @@ impl Step {
     }
 }
 
-/// Returns the deployed services that are neither in the stack nor in `keys`, the names in the project.
+/// Returns the deployed services that are neither in the stack nor in `keys`. `keys` has the project's
+/// service names, without the stack's prefix.
 pub fn obsolete_services<'a>(stack: &Stack, swarm: &'a Swarm, keys: &[String]) -> Vec<&'a Service> {
     let is_obsolete = |old: &&Service| {
         stack.services.iter().all(|new| new.spec.name != old.spec.name)

@@ -1,4 +1,4 @@
-//! Judges from a service's tasks whether its deployment is under way, done or has failed.
+//! Determines from a service's tasks whether its deployment is in progress, done or failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,11 +10,13 @@ use skep_orchestrator::state::is_job;
 use super::project::Condition;
 use super::swarm::{Service, Task};
 
-/// How long new tasks must keep running, unless the swarm has monitored them in an update.
+/// How long new tasks must keep running before the service counts as deployed. Does not apply if the swarm
+/// has already monitored them during a rolling update.
 const MONITOR_PERIOD: Duration = Duration::from_secs(5);
-/// How many failures in one slot end a deployment. Many programs exit until their database is up.
+/// A deployment fails after this many task failures in one slot. A few failures are normal, because many
+/// programs exit while their database is not up yet.
 const MAX_FAILURES: usize = 5;
-/// How many rejected tasks in one slot end a deployment. A missing image is a typical cause.
+/// A deployment fails after this many rejected tasks in one slot. A missing image is a typical cause.
 const MAX_REJECTIONS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +54,8 @@ pub struct Progress {
     was_rollback: bool,
     /// The tasks that had ended before the deployment.
     history: BTreeSet<String>,
-    /// The tasks that have failed since. The swarm may delete them at any time.
+    /// The tasks that have failed during the deployment. They are copied here, because the swarm may delete
+    /// them at any time.
     failed: BTreeMap<String, Task>,
     running_since: Option<Duration>,
     /// The highest number of ready tasks, and when it was reached.
@@ -60,7 +63,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Starts with the service and its tasks as they were before the deployment.
+    /// Starts tracking a service. `service` and `tasks` are the state before the deployment.
     pub fn new(service: Option<&Service>, tasks: &[&Task], is_changed: bool, timeout: Duration) -> Self {
         // An unchanged job continues the run of an interrupted deployment, so its failures count.
         let is_resumed = !is_changed && service.is_some_and(|service| is_job(&service.spec));
@@ -76,7 +79,8 @@ impl Progress {
         }
     }
 
-    /// Returns the service's phase, and a text for the user. `now` is the time since any fixed start.
+    /// Returns the service's phase, and a text for the user. `now` is monotonic time, with an arbitrary
+    /// origin.
     pub fn observe(
         &mut self,
         service: &Service,
@@ -156,7 +160,8 @@ impl Progress {
     ) -> Result<(), Failure> {
         let status = &service.update_status;
         let is_stopped = status.is_paused() || status.is_rollback() && !self.was_rollback;
-        // After a rollback, the failed tasks are no longer current.
+        // If the update has stopped, check all tasks: after a rollback, the failed tasks no longer have the
+        // current spec.
         for task in if is_stopped { tasks } else { current } {
             if has_failed(&service.spec, task) && !self.history.contains(&task.id) {
                 self.failed.insert(task.id.clone(), Task::clone(task));
@@ -219,7 +224,8 @@ impl Progress {
             (_, Some(task)) if ready < desired => {
                 format!(", {} failed: {}", self.failed.len(), task_error(task))
             }
-            // Preparing includes the pull of the image, and starting the health check.
+            // These states can take long: `preparing` includes the image pull, and `starting` includes the
+            // wait for the health check.
             (Some(status), _) if matches!(status.state.as_str(), "preparing" | "starting") => {
                 format!(", {}", status.state)
             }
@@ -229,7 +235,7 @@ impl Progress {
     }
 }
 
-/// Says why a task has ended or waits.
+/// Returns why a task has ended or is waiting.
 pub fn task_error(task: &Task) -> &str {
     match (task.status.err.as_str(), task.status.state.as_str()) {
         ("", "complete") => "exited with 0. If it should run only once, set deploy.mode to replicated-job",
@@ -245,17 +251,17 @@ fn is_global(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// The tasks of a global service have no slot, but one node each.
+/// Identifies a task's slot. A global service has no slot numbers, so the node id is used instead.
 fn slot<'a>(spec: &ServiceSpec, task: &'a Task) -> (u64, &'a str) {
     (task.slot, if is_global(spec) { &task.node_id } else { "" })
 }
 
-/// The numbers of slots that a service needs, and of those whose current task has come so far.
+/// How many slots a service needs, and how many of them have a current task that has reached each stage.
 struct Counts {
     desired: usize,
     started: usize,
     running: usize,
-    /// The slots that run, or in a job those that have completed.
+    /// The slots with a running task. For a job, the slots with a completed task.
     ready: usize,
 }
 
@@ -313,7 +319,7 @@ fn has_ended(task: &Task) -> bool {
     )
 }
 
-/// A task that exits with 0 has failed if the service restarts it.
+/// Whether the task has failed. Exit code 0 also counts as a failure if the service must keep running.
 fn has_failed(spec: &ServiceSpec, task: &Task) -> bool {
     let policy = spec.task.restart.as_ref();
     let must_run = !is_job(spec) && policy.is_none_or(|policy| policy.condition() == RestartCondition::Any);

@@ -1,4 +1,4 @@
-//! The output of `docker compose config --format json`, as far as a stack can express it. `unsupported.rs`
+//! The parts of the output of `docker compose config --format json` that a stack supports. `unsupported.rs`
 //! refuses every key that has no field here.
 //!
 //! The keys are those of the Compose Specification (https://compose-spec.io).
@@ -11,7 +11,7 @@ use skep_model::Labels;
 
 use super::scalar::{Duration, FileMode, Number};
 
-/// Parses the output of Compose, which doubles every `$`.
+/// Parses the output of Compose, in which every `$` is escaped as `$$`.
 pub fn unescape(output: &str) -> serde_json::Result<Value> {
     serde_json::from_str(&output.replace("$$", "$"))
 }
@@ -31,7 +31,7 @@ pub struct Project {
 #[serde(default)]
 pub struct Service {
     pub image: String,
-    /// Only Compose reads the options of a build.
+    /// Not parsed, because only Compose uses the build options.
     pub build: Option<Value>,
     pub pull_policy: String,
     pub platform: String,

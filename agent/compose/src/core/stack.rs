@@ -1,4 +1,5 @@
-//! The result of a translation: the objects that the stack should have, and what the user must know.
+//! The result of a translation: the objects that the stack should have, and the errors and warnings for the
+//! user.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::project::Condition;
 
 /// The label by which `docker stack` finds the objects of a stack.
 pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
-/// The label with a service's image as the file names it.
+/// The label that holds a service's image name, as written in the Compose file.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 /// The label by which Compose finds the objects of a project.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -22,7 +23,7 @@ pub struct Stack {
     pub services: Vec<StackService>,
     /// The networks that do not exist yet.
     pub new_networks: Vec<NetworkRequest>,
-    /// The secrets and configs whose content the project has.
+    /// The secrets and configs whose content comes from the project.
     pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
 }
 
@@ -31,7 +32,7 @@ pub struct StackService {
     pub spec: ServiceSpec,
     /// The dependencies, by their names in the swarm.
     pub depends_on: Vec<(String, Condition)>,
-    /// Whether `pull_policy` keeps the digest for as long as the image's name stays the same.
+    /// Whether `pull_policy` says to keep the resolved digest until the image's name changes.
     pub is_pulled_once: bool,
     /// The constraint that starts the service on the node with its existing volumes. The constraint is only
     /// needed until the swarm has recorded those volumes.

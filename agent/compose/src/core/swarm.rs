@@ -18,8 +18,9 @@ pub struct Swarm {
     pub secrets: Vec<Payload>,
     pub configs: Vec<Payload>,
     pub volumes: UnrecordedVolumes,
-    /// The names of all volumes on the nodes that responded, including the recorded ones. They are only read
-    /// if a node did not respond and the project has a volume that no service mounts yet.
+    /// The names of all volumes on the nodes that responded, including volumes that the swarm has recorded.
+    /// The set is filled only if some node did not respond, and the project has a volume that no service
+    /// mounts yet.
     pub found_volumes: BTreeSet<String>,
 }
 

@@ -1,8 +1,8 @@
 //! Translates a Compose project into the objects of a stack.
 //!
-//! A file that `docker stack deploy` accepts gives the same specs as there (docker/cli cli/compose/convert),
-//! so that switching between the commands replaces no task. The exceptions are the keys which that command
-//! ignores, and the translations in `docs/reference/compose.md`.
+//! If `docker stack deploy` accepts a file, both commands produce the same specs (docker/cli
+//! cli/compose/convert). Switching between the commands therefore replaces no task. The exceptions are the
+//! keys which that command ignores, and the translations in `docs/reference/compose.md`.
 
 mod container;
 mod context;
@@ -109,7 +109,8 @@ fn image_name(project: &Project, key: &str, service: &Service) -> String {
     }
 }
 
-/// Whether any service of the project builds this image. A migration often uses the image of the application.
+/// Whether any service of the project builds this image. Services can share a built image: a database
+/// migration often uses the application's image.
 fn is_built(project: &Project, name: &str) -> bool {
     let mut built = project
         .services

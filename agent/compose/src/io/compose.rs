@@ -73,7 +73,7 @@ impl Compose {
         };
         let mut command = self.command(&["build"]);
         command.env("DOCKER_HOST", host).env_remove("DOCKER_CONTEXT");
-        // An attestation has a timestamp, so each build would give another image.
+        // Disable attestations. They contain a timestamp, so every build would produce a different image.
         command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
         let status = command
             .stdout(std::io::stderr())

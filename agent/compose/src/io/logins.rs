@@ -106,7 +106,7 @@ fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
         .write_all(server.as_bytes())?;
     let output = child.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    // The helpers' protocol has only this text to distinguish a missing login from a failure.
+    // In the credential helper protocol, only this text distinguishes a missing login from a failure.
     if text.starts_with("credentials not found") {
         return Ok(None);
     }

@@ -20,7 +20,7 @@ use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
 use crate::core::swarm::{Payload, Service, Swarm, Task};
 
 const LOG_LINES: usize = 10;
-/// The size of the header of a frame in a log. Its last four bytes are the frame's length.
+/// The size of a log frame's header. The header's last four bytes are the frame's length.
 const FRAME_HEADER_SIZE: usize = 8;
 
 #[derive(Deserialize)]
@@ -125,7 +125,7 @@ pub async fn require_image(image: &str) -> anyhow::Result<()> {
     found.map(drop).context("nothing was deployed")
 }
 
-/// Whether the service's tag now means another image on the manager.
+/// Whether the service's tag now points to a different image on the manager.
 pub async fn is_rebuilt(service: &Service) -> anyhow::Result<bool> {
     let status: ImageStatus = get(&format!("/skep/services/{}/image", service.id)).await?;
     Ok(status.changed)
@@ -138,8 +138,8 @@ pub async fn create_network(network: &NetworkRequest) -> anyhow::Result<()> {
         .with_context(|| format!("create network {}", network.name))
 }
 
-/// Compares the content of an existing secret or config. Unless `dry_run` is set, stores the content as a new
-/// version, which each service adopts in its next update.
+/// Compares new content with that of an existing secret or config. Unless `dry_run` is set, stores the
+/// content as a new version, which each service adopts in its next update.
 pub async fn put_content(
     kind: PayloadKind,
     spec: &PayloadSpec,

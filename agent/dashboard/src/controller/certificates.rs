@@ -64,7 +64,7 @@ fn valid_certificates(
 }
 
 /// Returns the first name in a valid certificate that resolves to the dashboard. `listen` is the address on
-/// which managers serve it.
+/// which managers serve the dashboard.
 pub async fn host_name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<String> {
     let names = candidates(state, now);
     let addresses = manager_addresses(state, listen.ip());

@@ -1,4 +1,4 @@
-//! Redacts possibly secret values in API responses before the dashboard gets them. Commands, arguments and
+//! Redacts values that may be secret in API responses, before the browser gets them. Commands, arguments and
 //! health checks are redacted completely. Environment variables, labels and driver options keep their names,
 //! but lose their values. A container spec keeps only the fields listed here.
 

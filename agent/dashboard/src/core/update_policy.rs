@@ -59,8 +59,8 @@ pub enum UpdateError {
     Rollback,
 }
 
-/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that
-/// `redact.rs` had redacted.
+/// Returns the service's spec with the requested changes. `requested` contains redacted values, because the
+/// browser only has the output of `redact.rs`.
 ///
 /// # Errors
 /// Fails if the version is outdated, or if the request would change anything that the dashboard may not

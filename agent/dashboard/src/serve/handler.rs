@@ -43,7 +43,8 @@ struct HttpError {
 const MAX_REQUEST_SIZE: usize = 1 << 20;
 /// The max size of a buffered API response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
-/// The max time that a connection stays open after its last request, even if its token is valid for longer.
+/// The max time that a connection stays open after its last request, even if the client's token is valid for
+/// longer.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const SECURITY_HEADERS: [(&str, &str); 7] = [

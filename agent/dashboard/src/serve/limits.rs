@@ -75,8 +75,8 @@ impl ConnectionPermit {
         });
     }
 
-    /// Waits until `grace` after the connection's expiry time. A connection expires when it has no valid
-    /// token.
+    /// Waits until the connection has been expired for the duration `grace`. A connection expires when it has
+    /// no valid token.
     pub async fn expired(&self, grace: Duration) {
         let until = || self.state.borrow().expires_at + grace;
         while Instant::now() < until() {

@@ -5,8 +5,7 @@
 //! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error
 //! text.
 
-/// The prefix of every message that says that this node has no data plane. The network driver's error has
-/// this prefix too.
+/// The prefix of all errors that mean "this node has no data plane", including the network driver's error.
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
@@ -22,8 +21,7 @@ pub struct ExitedContainer {
     pub error: String,
 }
 
-/// Whether to start the container: true if it would be running, had Skep's network been up when Docker tried
-/// to start it.
+/// Whether the container is stopped only because Skep's network was down when Docker tried to start it.
 pub fn should_start(container: &ExitedContainer) -> bool {
     let mut causes = [NOT_UP, NOT_APPLIED].into_iter().chain(AGENT_DOWN_ERRORS);
     container.has_restart_policy && causes.any(|cause| container.error.contains(cause))

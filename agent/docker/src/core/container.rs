@@ -29,7 +29,7 @@ pub struct Container {
     pub task_id: TaskId,
     pub phase: Phase,
     pub health: Health,
-    /// Whether the task's volumes store their data elsewhere, although they look local in the spec. See
+    /// Whether the task's volumes look local in the spec, but store their data outside this node. See
     /// `Task::is_data_elsewhere`.
     pub is_data_elsewhere: bool,
     /// The port numbers of all host-mode ports, in order. Empty unless the node chose at least one of them

@@ -129,8 +129,8 @@ fn target_path(kind: PayloadKind, file: &FileTarget) -> String {
 }
 
 /// The `secret`, `config` and `env` template functions. A template can read only its own task's secrets and
-/// configs, by their target names. Templates in environment variables are expanded; those in nested secrets
-/// and configs are not.
+/// configs, by their target names. `env` returns a variable with its templates expanded. `secret` and
+/// `config` return the content unexpanded.
 struct TemplateFunctions<'a> {
     spec: &'a ContainerSpec,
     desired: &'a DesiredState,

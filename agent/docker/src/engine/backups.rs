@@ -20,9 +20,9 @@ pub fn service_id(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
-/// Returns a warning if an anonymous volume hides part of one of `dirs` in the task's container. The task's
-/// image declares such a volume. Data written there is lost with the task. Mounts from the service's spec
-/// cause no warning.
+/// Returns a warning if an anonymous volume hides part of one of `dirs` in the task's container. Such a
+/// volume comes from a `VOLUME` in the task's image, and its data is lost with the task. Mounts from the
+/// service's spec cause no warning.
 pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_id(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
@@ -103,7 +103,7 @@ impl Engine {
                 }
             }
         }
-        // The output can end before the command does.
+        // Poll for the exit code, because the output can end before the command exits.
         loop {
             let state = with_timeout(ACTION, id, READ_TIMEOUT, docker.inspect_exec(&exec)).await?;
             if state.running != Some(true) {

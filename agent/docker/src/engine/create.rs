@@ -39,7 +39,8 @@ pub mod label {
 pub struct CreateParams {
     pub name: String,
     pub body: ContainerCreateBody,
-    /// The networks after the first. Engine 20.10 accepts only one in the create request.
+    /// The networks to connect after the container is created. Engine 20.10 accepts only one network in the
+    /// create request.
     pub connect: Vec<(String, NetworkConnectRequest)>,
 }
 

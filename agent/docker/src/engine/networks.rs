@@ -17,9 +17,8 @@ use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
 
 /// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
 pub const OVERLAY_ID_LABEL: &str = "com.docker.skep.network";
-/// The label on a node-local network that was created for the swarm with another driver than Skep's. Its
-/// value is the network's id in the swarm. Networks with `config_from` lack it, because they cannot have
-/// labels.
+/// Label of this node's instance of a swarm network that does not use Skep's driver. Its value is the
+/// network's id in the swarm. Networks with `config_from` lack the label, because they cannot have labels.
 const NODE_LOCAL_LABEL: &str = "com.docker.skep.part";
 /// Marks a `docker_gwbridge` that Skep created.
 const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
@@ -44,8 +43,8 @@ pub enum LocalNetworkError {
     },
     #[error("this node has a network of its own named {network} already (driver {driver})")]
     NameConflict { network: String, driver: String },
-    /// A removed network conflicts with this one, and still has containers. The error clears when the last of
-    /// them is gone.
+    /// The network conflicts with a removed network that still has containers on this node. The error clears
+    /// when those containers are gone.
     #[error("a removed network in the way of {network} still has containers on this node")]
     RemovalPending { network: String },
     #[error("containers of this node got onto network {network} while it was removed")]

@@ -40,8 +40,8 @@ impl Engine {
         }
     }
 
-    /// Sets [`label::DATA_ELSEWHERE`] if none of the volumes that look local in `mounts` is really local. A
-    /// volume is not local if it has another driver, or driver options.
+    /// Checks the volumes that `mounts` declares as local. Sets [`label::DATA_ELSEWHERE`] if all of them
+    /// exist on this node with another driver, or with driver options.
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],
@@ -49,7 +49,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let local = mounts.iter().filter(|mount| is_local_volume(mount));
         let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
-        // The create request has the volumes' names with their templates expanded.
+        // Take the volume names from the create request, where their templates are expanded.
         let expanded = params
             .body
             .host_config

@@ -104,7 +104,7 @@ pub async fn check() -> anyhow::Result<()> {
 
 /// Removes live-restore from Docker's settings, because Docker does not start in Swarm mode with that option.
 ///
-/// The option can still be set after [`release`]. That happens if [`take`] was interrupted before it recorded
+/// The option may remain set after [`release`]. That happens if [`take`] was interrupted before it recorded
 /// that the option had been off.
 ///
 /// # Errors
@@ -168,7 +168,7 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
 /// migration from Swarm mode includes that step.
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     // Remove nothing if `cluster-store` is set. Up to Engine 20.10, that option enables overlay networks
-    // outside of Swarm mode, and these are still in use.
+    // outside of Swarm mode. Their namespaces are not leftovers.
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
     if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
@@ -208,7 +208,8 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     let unit = property("docker.service", "ExecStart").await?;
     let current = Hosts::read(&running, &settings);
     let next = Hosts::read(&unit, &settings);
-    // The unit may take its options from variables, whose values only the running process shows.
+    // The unit may take its options from variables. Only the running process's command line shows their
+    // values.
     let hosts = if current.uses_socket_activation()
         || (current.from_command_line && !next.from_command_line && unit.contains('$'))
     {
@@ -378,8 +379,8 @@ async fn switch_live_restore_off() -> anyhow::Result<()> {
 }
 
 /// Restarts Docker, and restarts the agent while Docker is stopped. The agent must restart to read the
-/// Engine's new socket path. It must start first, because Docker needs its network driver. Continues after an
-/// error, because Docker must not stay down.
+/// Engine's new socket path. The agent starts before Docker, because Docker needs its network driver.
+/// Continues after an error, because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
     // By default, systemd would also stop the units that require Docker, and would not start them again.
     let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();

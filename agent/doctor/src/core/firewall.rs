@@ -139,8 +139,8 @@ fn zone(table: &Table) -> &str {
 }
 
 /// Returns the table and rule that drop a container's packet. Ignores iptables and firewalld, because Skep
-/// adds its own accept rules there. iptables is checked after all if dockerd has no `DOCKER-USER` chain for
-/// these rules.
+/// adds its own accept rules there. However, iptables is checked if dockerd runs without the `DOCKER-USER`
+/// chain that Skep's rules need.
 fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_ours = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,

@@ -17,8 +17,8 @@ const MIN_FREE_INODES: u64 = 10_000;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Warning threshold for the conntrack and neighbour tables.
 const TABLE_FULL_PERCENT: u64 = 80;
-/// A certificate is reported when less than its lifetime divided by this is left. Renewal must be failing by
-/// then, because it is due after 50 to 80 % of the lifetime.
+/// A certificate is reported when less than `lifetime / CERT_EXPIRY_DIVISOR` remains. By then renewal must
+/// have failed, because it is due after 50 to 80 % of the lifetime.
 const CERT_EXPIRY_DIVISOR: i64 = 10;
 
 #[derive(Debug, Default)]

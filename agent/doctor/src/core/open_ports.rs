@@ -1,5 +1,5 @@
 //! Builds firewall commands that open ports for the other nodes only. The commands use the syntax of the
-//! host's firewall tool. Limits how many nodes a command names.
+//! host's firewall tool. Limits how many nodes a command lists.
 
 use std::net::Ipv4Addr;
 

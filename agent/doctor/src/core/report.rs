@@ -29,7 +29,8 @@ pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
         (b.severity, a_rank, &a.id, &a.text).cmp(&(a.severity, b_rank, &b.id, &b.text))
     });
     findings.dedup();
-    // Docker's own swarm uses the ports that Skep needs. Do not advise stopping it to free them.
+    // Docker's own swarm uses the ports that Skep needs. Hide the port conflict, so that the user is not told
+    // to stop Docker.
     if findings.iter().any(|finding| finding.id == "docker-swarm") {
         findings.retain(|finding| finding.id != "ports-in-use");
     }

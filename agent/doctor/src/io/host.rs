@@ -48,7 +48,7 @@ const TIME_SERVICES: [&str; 9] = [
 const SYNC_SAMPLES: usize = 5;
 
 /// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is
-/// the agent's report, if it runs.
+/// the agent's report, if the agent is running.
 ///
 /// # Errors
 /// Fails if a standard source of information, such as `/proc`, cannot be read.

@@ -24,7 +24,7 @@ impl Nat {
     }
 }
 
-/// Returns the address that the host's interface has for the advertised `address`.
+/// Translates the advertised `address` to the address on the host's interface.
 pub fn local_address(nat: Option<Nat>, address: IpAddr) -> IpAddr {
     nat.filter(|nat| nat.public == address)
         .map_or(address, |nat| nat.local)

@@ -45,8 +45,8 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
 impl NodeAddresses {
     /// Whether the advertised address belongs to another host.
     ///
-    /// An address behind NAT was never on a local interface (`was_on_nic` is false). It counts as this host's
-    /// as long as this host has the local data path address.
+    /// An address behind NAT was never on a local interface (`was_on_nic` is false). Such an address counts
+    /// as lost only if the local data path address is missing too.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
             && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))

@@ -44,7 +44,7 @@ fn causes(error: &reqwest::Error) -> String {
 /// # Errors
 /// Fails if `roots` has no valid certificate.
 pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
-    // reqwest panics without a default provider. This call fails only if one is installed already.
+    // reqwest panics without a default provider. This call fails only if a provider is already installed.
     default_provider().install_default().ok();
     let builder = Client::builder()
         .user_agent(USER_AGENT_VALUE)

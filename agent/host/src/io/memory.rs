@@ -1,9 +1,9 @@
 //! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain
 //! keys and secrets.
 //!
-//! Reading the kernel's type information for eBPF takes 20 MB whenever the network starts, and the lists of a
-//! large swarm can take as much. By default, the allocator releases freed memory only during later
-//! allocations, and an idle agent rarely allocates.
+//! Reading the kernel's type information for eBPF takes 20 MB whenever the network starts, and listing the
+//! objects of a large swarm can take as much. By default, the allocator releases freed memory only during
+//! later allocations, and an idle agent rarely allocates.
 
 use std::time::Duration;
 

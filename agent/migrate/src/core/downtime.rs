@@ -1,5 +1,6 @@
-//! Estimates the downtime of services during a migration. The values come from the services' settings and
-//! from the running containers. `engine/downtime.rs` reads those without changing anything.
+//! Estimates the downtime of services during a migration. The inputs are the services' settings and
+//! measurements of the running containers. `engine/downtime.rs` collects the inputs without changing
+//! anything.
 //!
 //! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate
 //! points this out.

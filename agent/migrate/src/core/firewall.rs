@@ -70,8 +70,8 @@ pub fn has_rules(host: &HostRules) -> bool {
 /// than it was on any host, unless an option says so. An option without a service name replaces all
 /// translated rules.
 ///
-/// The swarm's default allow list admits only the clients that every service admits. A service that is
-/// recreated loses its label, and falls back to that default.
+/// The swarm's default allow list admits only the clients that every service admits. This matters because a
+/// recreated service loses its label, and falls back to the default.
 pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> Firewall {
     let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
     let mut firewall = Firewall {
@@ -109,8 +109,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // Everything is open, so a single host needs no labels. With several hosts, an earlier migration
-            // step may have set a default allow list, so open services keep their labels.
+            // All ports are open to all clients, so a single host needs no labels. With several hosts, the
+            // labels are kept, because an earlier migration step may have set a default allow list.
             firewall.allowed.clear();
         }
     }

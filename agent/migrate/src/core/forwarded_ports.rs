@@ -27,8 +27,8 @@ pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<Forward
             from: BTreeSet::new(),
             to: BTreeSet::new(),
             allowed: allowed.iter().map(|network| network.net()).collect(),
-            // Only a port in host mode can depend on the client's address, because Docker Swarm's routing
-            // mesh hides it.
+            // Only a host-mode port can depend on the client's address, because Docker Swarm's routing mesh
+            // hides that address.
             needs_address: port.publish_mode() == PublishMode::Host,
         })
     };
@@ -59,10 +59,10 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
-/// Whether port forwarding could expose a restricted route of the Traefik `service`. Such a route allows the
-/// hosts' addresses, but not those of Docker's routing mesh, so it was closed to outside clients in Docker
-/// Swarm. In Skep, a client could reach it through a host that forwards the connection with its own source
-/// address.
+/// Whether port forwarding could expose a restricted route of the Traefik `service`. A route is at risk if it
+/// allows the hosts' addresses, but not the addresses of Docker's routing mesh. In Docker Swarm, outside
+/// clients could not reach such a route. In Skep they could, because a forwarding host may use its own
+/// address as the source.
 pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;

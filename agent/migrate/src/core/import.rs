@@ -121,8 +121,8 @@ pub fn import(
             import.skipped.push(error.to_string());
         }
     }
-    // Import services with pinned tasks (tasks that must start on their old node) first. The scheduler runs
-    // between the commands, and other tasks could take the resources of those nodes.
+    // Import services with pinned tasks first. A pinned task must start on its old node. The scheduler runs
+    // between the commands, so other tasks could otherwise use up that node's resources.
     let mut services: Vec<_> = services().collect();
     services.sort_by_key(|service| {
         service

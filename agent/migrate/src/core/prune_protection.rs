@@ -2,8 +2,8 @@
 //! afterwards.
 //!
 //! Pruning removes whatever no container uses, and a migration removes the containers of all tasks. A cleanup
-//! service that starts first would delete the data of the other services. So an idle container, called a
-//! *hold*, keeps the volumes and images in use meanwhile. A hold must be running, because
+//! service that starts first would delete the data of the other services. To prevent this, an idle container,
+//! called a *hold*, keeps the volumes and images in use during the migration. A hold must be running, because
 //! `docker system prune` removes stopped containers first. `engine/prune_holds.rs` creates the containers.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -60,8 +60,8 @@ fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     }
 }
 
-/// Whether a task may need files in this mount that only its own host has. Read-only bind mounts of a global
-/// service do not count, because it runs on every host.
+/// Whether this mount may contain files that the task needs and that exist only on its host. Read-only bind
+/// mounts of a global service do not count, because such a service runs on every host.
 fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     let source = mount.source.as_str();
     match mount.kind() {

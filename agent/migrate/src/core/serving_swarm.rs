@@ -1,6 +1,6 @@
-//! Determines which swarm serves each service during a host-by-host migration, and builds the table by which
-//! the other hosts forward its published ports (`forwarded_ports.rs`). Both are derived from the current
-//! state of the two swarms, so a resumed migration gets the same result.
+//! Determines which swarm serves each service during a host-by-host migration, and builds the port forwarding
+//! table (`forwarded_ports.rs`). Both results depend on the current state of the two swarms, so a resumed
+//! migration computes the same results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -60,9 +60,9 @@ fn is_running(task: &Task) -> bool {
     task.status.state() == TaskState::Running
 }
 
-/// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in
-/// Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs,
-/// unassigned tasks are ignored, because they may be waiting for more hosts.
+/// Returns the reason if the service `id` is not running in Skep yet. `before` lists the nodes on which each
+/// service ran in Docker Swarm. A service that did not run in Docker Swarm is not expected to run in Skep.
+/// Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
 pub fn not_running(skep: &ClusterState, id: &ServiceId, before: &ServiceNodes) -> Option<String> {
     let service = skep.services.get(id)?;
     let ran_on = before.get(id)?;

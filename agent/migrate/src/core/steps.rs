@@ -79,7 +79,7 @@ impl MigrationState<'_> {
         steps
     }
 
-    /// Returns the groups that Docker Swarm cannot run once these hosts have left too.
+    /// Returns the groups that Docker Swarm can no longer run after `hosts` have also left it.
     pub fn leaving_with(&self, hosts: &BTreeSet<NodeId>) -> Vec<Group> {
         let mut groups = self.groups();
         let gone = hosts | &self.migrated;
@@ -87,7 +87,7 @@ impl MigrationState<'_> {
         groups
     }
 
-    /// The nodes that have data of the group.
+    /// The nodes that store data of the group's services.
     pub fn data_hosts(&self, group: &Group) -> BTreeSet<NodeId> {
         let hosts = |service| data_hosts(service, self.state, self.tasks);
         self.services(group).flat_map(hosts).collect()
@@ -201,7 +201,8 @@ impl MigrationState<'_> {
     }
 
     /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former
-    /// worker manages Skep's swarm. As a manager, it does not meet the constraint `node.role==worker`.
+    /// worker acts as Skep's manager. That node does not meet the constraint `node.role==worker` during this
+    /// time.
     fn has_host(&self, spec: &ServiceSpec, moved: &BTreeSet<NodeId>) -> bool {
         let nodes = || self.nodes.iter().filter(|node| moved.contains(&node.id));
         let hosts: Vec<&Node> = nodes().filter(|node| can_run_on(spec, node)).collect();

@@ -30,8 +30,8 @@ use super::swarmkit::OldSwarm;
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
 
-/// The node label that records a node's availability from before the drain. `skep migrate run` drains a
-/// single host before it stops Docker.
+/// The node label that saves a node's original availability. In a single-host swarm, `skep migrate run`
+/// drains the node before it stops Docker.
 pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
 pub struct Translation {
@@ -113,7 +113,7 @@ pub fn translate(old: &OldSwarm, options: &TranslateOptions) -> Result<Translati
     })
 }
 
-/// Returns the swarm with the availability that its nodes had before the migration drained them.
+/// Returns the swarm with each node's availability reset to its value before the migration's drain.
 fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
     let mut swarm = Cow::Borrowed(old);
     for (index, node) in old.nodes.iter().enumerate() {
@@ -268,8 +268,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Removes the dead nodes that rejoined hosts have left behind under the same name. Such a node is kept
-    /// only if a task has data on it.
+    /// Removes stale nodes. A host that rejoins the swarm leaves a dead node with the same name behind. A
+    /// stale node is kept if a task has data on it.
     fn remove_superseded_nodes(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         for node in old.nodes.iter().filter(|node| node.state() == NodeState::Down) {

@@ -31,8 +31,8 @@ use super::translate::{TranslateError, TranslateOptions, translate};
 /// # Errors
 /// Skep rejects the settings or a node of the Docker swarm, so the two cannot be compared.
 pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
-    // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed
-    // them.
+    // Compare only the Docker objects that can be migrated. The other objects never reached Skep, so their
+    // absence does not mean that a user removed them.
     let options = TranslateOptions {
         node_id: docker.read_from.clone(),
         ..TranslateOptions::default()
@@ -83,7 +83,7 @@ impl Comparison<'_> {
             && !self.desired.objects.services.contains_key(&service.name)
     }
 
-    /// Returns a Docker service that uses the given dependency and that no step changes.
+    /// Returns a Docker service that uses `dependency` and is not changed by any step.
     fn unchanged_user(&self, dependency: &Dependency) -> Option<&str> {
         let is_unchanged = |spec: &&ServiceSpec| {
             !self.is_removed(spec) && !self.desired.objects.services.contains_key(&spec.name)
@@ -237,8 +237,8 @@ impl Comparison<'_> {
         spec.labels
             .extend(skep_labels.map(|(key, value)| (key.clone(), value.clone())));
         spec.ca.force_rotate = current.ca.force_rotate;
-        // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at
-        // that moment.
+        // Never turn autolock on. Docker would generate a new unlock key, and a crash at that moment would
+        // lose the key.
         spec.encryption.auto_lock_managers &= current.encryption.auto_lock_managers;
         if spec != current {
             self.difference.steps.push(Step::UpdateSwarm(spec));

@@ -83,7 +83,7 @@ fn measure_container(inspected: &Value) -> Container {
     let checks = list(&state["Health"]["Log"]);
     let first_good = checks.iter().find(|check| check["ExitCode"] == 0);
     let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG_LEN);
-    // An init such as tini waits for signals without a handler, and forwards them.
+    // An init process such as tini has no signal handler, but it waits for signals and forwards them.
     let has_init = inspected["HostConfig"]["Init"] == true || read_proc("wchan").contains("sigtimedwait");
     let signal = config["StopSignal"].as_str().unwrap_or("SIGTERM");
     Container {

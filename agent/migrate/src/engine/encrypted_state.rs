@@ -1,6 +1,6 @@
-//! Stores a swarm's state on disk during `skep migrate`, because services leave one swarm before the other
-//! has their state. The state is encrypted like a backup, and stored in Docker's data root. Its key is in
-//! `/etc/skep`, so that a copy of either directory reveals no secret.
+//! Stores a swarm's state on disk during `skep migrate`, because services are removed from one swarm before
+//! they are imported into the other. The state is encrypted like a backup, and stored in Docker's data root.
+//! The key is in `/etc/skep`, so a copy of only one of the two directories reveals no secret.
 
 use std::path::{Path, PathBuf};
 

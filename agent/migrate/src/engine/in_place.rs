@@ -137,7 +137,8 @@ pub async fn run(
     finish(&baseline, compared).await
 }
 
-/// Ends the protection from pruning if all tasks run as before. `compared` is the result of that check.
+/// Ends the protection from pruning if all tasks run as before. `compared` is the result of comparing the
+/// tasks with the baseline.
 async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow::Result<()> {
     compared.context(verify::FAILED)?;
     say!("\n{}", verify::PASSED);
@@ -216,8 +217,8 @@ fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<(
     Ok(())
 }
 
-/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then renames its directory,
-/// so that Docker no longer finds it.
+/// Reads the stopped swarm again, because a user may have deployed since the first read. Then renames the
+/// `swarm` directory, so that Docker no longer finds it.
 fn detach_swarm_dir(
     reader: &mut SwarmReader,
     swarm_dir: &Path,
@@ -246,8 +247,8 @@ pub async fn agent_info() -> anyhow::Result<Value> {
     }
 }
 
-/// Returns the path and the contents of the file that lists the standalone containers that ran before Docker
-/// was stopped.
+/// Returns the path and the contents of the file in which [`stop_docker`] records the running standalone
+/// containers.
 async fn standalone_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     let path = docker_swarm_dir().await.with_file_name("swarm.plain-containers");
     let names =

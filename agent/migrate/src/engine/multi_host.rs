@@ -88,7 +88,7 @@ async fn open(
         return Migrator::connect(swarm_dir, record, reader).await;
     }
     let old = reader.read(&swarm_dir)?;
-    // Translate once to detect invalid options, which later reads ignore.
+    // Translate once to detect invalid options, because later translations ignore them.
     reader.translate(&old, None)?;
     let record = MigrationRecord {
         hosts: list_hosts(&old).await?,
@@ -338,8 +338,9 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // Wait for the migrated services only after a step of this run. If a service does not start, the
-    // migration stops, and the user can run the command again to continue without it.
+    // Wait for the migrated services only after this run has executed a step. If a service does not start,
+    // the migration stops. The user can then rerun the command, which continues without waiting for that
+    // service.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {
@@ -359,7 +360,7 @@ async fn run_steps(
         ensure_no_duplicates(&observed)?;
         ensure_same_nodes(&migrator.record, &observed.old)?;
         migrator.hold_and_record(&observed).await?;
-        // Retry, because a service update that has just begun makes the check fail only until it ends.
+        // Retry, because the check fails while a service update is in progress.
         let observed = retry(SWARM_TIMEOUT, async || {
             let observed = migrator.observe().await?;
             migrator

@@ -112,8 +112,8 @@ fn is_waiting(task: &Value) -> bool {
 }
 
 /// Returns a line for each task that should run but does not, and for each task that has failed and has no
-/// successor. A task that waits for its restart has no error of its own, so the error of its predecessor is
-/// the reason.
+/// successor. A task that waits for its restart has no error of its own, so its line shows the error of its
+/// predecessor.
 fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
     let mut slots: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for task in list(tasks) {

@@ -77,8 +77,9 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the containers that protect against pruning. If no container uses a volume or image after the
-/// migration, it is printed, and a stopped container keeps protecting it.
+/// Removes the containers that protect against pruning. A volume or image that a task used before the
+/// migration may now be unused. Such objects are listed for the user, and a stopped container keeps
+/// protecting them.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = parse_holds(&containers)?;

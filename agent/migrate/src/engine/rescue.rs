@@ -95,7 +95,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Ends the protection from pruning, and the forwarding of ports that an abandoned migration has left.
+/// Ends the protection from pruning, and removes any port forwarding that remains from an abandoned
+/// migration.
 pub async fn release(yes: bool) -> anyhow::Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),

@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// The max number of rounds of comparing and applying the remaining steps.
 const MAX_ROUNDS: u32 = 3;
-/// How long to retry creating a network. Docker refuses it while the containers of the network that it
-/// replaces are still being removed.
+/// How long to retry creating a network. Docker rejects the request while it is still removing the containers
+/// of the replaced network.
 const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker is given to create and schedule tasks.
 const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
@@ -90,9 +90,9 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     reset_rollback_specs(EngineApi(socket), difference).await
 }
 
-/// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would
-/// stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks
-/// after an update.
+/// Sends a no-op update to each service that was stopped and then updated. Otherwise the service's previous
+/// spec would be the stopped one, and `docker service rollback` would stop the service again. Skips services
+/// with pending tasks, because Docker would never schedule those tasks after an update.
 async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> anyhow::Result<()> {
     let end = Instant::now() + SCHEDULING_DELAY;
     for step in &difference.steps {

@@ -50,8 +50,8 @@ pub struct SourceOptions {
 }
 
 impl SourceOptions {
-    /// Returns options that also read the swarm's last, possibly unconfirmed change. The old manager applies
-    /// that change too when it resumes.
+    /// Returns options that also read the swarm's last, possibly unconfirmed change. The old manager would
+    /// also apply that change when it restarts.
     pub fn newest(key_file: Option<PathBuf>) -> SourceOptions {
         SourceOptions {
             key_file,
@@ -84,7 +84,7 @@ pub async fn docker_swarm_dir() -> PathBuf {
 }
 
 /// Saves the path of Docker's data root. Call this before stopping Docker, because a stopped Engine cannot be
-/// queried. daemon.json is no substitute: it lacks a path that was set with `dockerd --data-root`.
+/// queried. Reading daemon.json is not enough, because the path may be set with `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
@@ -228,7 +228,7 @@ impl SwarmReader {
         ))
     }
 
-    /// Translates the old swarm. The second argument is this host's node in that swarm.
+    /// Translates the old swarm. `local_node` is this host's node in that swarm.
     pub fn translate(&self, old: &OldSwarm, local_node: Option<&Node>) -> anyhow::Result<Translation> {
         let mut allowed = self.source.allow.clone();
         if self.is_following {

@@ -78,8 +78,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         true => Some(reverse_sync::skep_state().await?),
         false => None,
     };
-    // Prefer the saved state if an interrupted `undo` has drained the node, because that state is from before
-    // the drain.
+    // If an interrupted `undo` has drained the node, use the state that it saved before the drain.
     let is_current = running
         .as_ref()
         .is_some_and(|skep| !(drain::is_drained(skep) && sealed_state.exists()));
@@ -88,8 +87,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         (false, true) => Some(reverse_sync::skep_state().await?),
         (false, false) => sealed_state.load()?,
     };
-    // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never
-    // migrated.
+    // A state with several nodes means that a multi-host undo was interrupted at its very end. Do not apply
+    // that state, because it lacks the services that were never migrated.
     if !is_migrated && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
         say!("All hosts are in their Docker swarm already.");
         return sealed_state.delete();
@@ -124,7 +123,7 @@ async fn roll_back(
     changes: Option<&Changes>,
 ) -> anyhow::Result<()> {
     if saved_swarm_dir(swarm_dir).exists() {
-        // Protect the old services' images, because Docker may go back to them. This is also needed if the
+        // Protect the old services' images, because Docker may use them again. This is also needed if the
         // host has left Skep's swarm without `undo`.
         let old = reader.read_quietly(&saved_swarm_dir(swarm_dir))?;
         let images = old
@@ -195,7 +194,7 @@ impl Changes {
     }
 
     /// Writes the changes to Docker. `skep migrate run` left the node drained, so an old version of a service
-    /// cannot start on a newer version's data. The step that updates the node ends the drain.
+    /// cannot start on a newer version's data. The drain ends with the step that updates the node.
     async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;

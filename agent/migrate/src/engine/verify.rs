@@ -1,7 +1,8 @@
 //! Checks at the end of a migration that the tasks run as they did before. `migrate/src/core/baseline.rs`
 //! compares them.
 //!
-//! A single host keeps its baseline in a file, from before the first task stops until the check has passed.
+//! A single-host migration stores its baseline in a file. The file is written before the first task stops,
+//! and is kept until the check has passed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

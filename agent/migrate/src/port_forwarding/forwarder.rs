@@ -38,13 +38,13 @@ impl PortForwarder {
         }
     }
 
-    /// Whether `other` gives all hosts the same numbers as the current table, so that marks and routes stay
-    /// the same.
+    /// Whether `other` has the same hosts as the current table. If so, the firewall marks and routes stay the
+    /// same.
     pub fn has_same_hosts(&self, other: &HostTable) -> bool {
         self.host.own == other.own && self.host.table.hosts == other.table.hosts
     }
 
-    /// Switches to a table with the same hosts. Their test results are kept.
+    /// Switches to a table with the same hosts. Keeps the results of the health checks.
     pub fn set_table(&mut self, host: HostTable) {
         (self.host, self.logged) = (host, None);
     }
@@ -61,7 +61,7 @@ impl PortForwarder {
         Ok(())
     }
 
-    /// Tests the targets, and sends new connections to the best ones.
+    /// Runs health checks on the targets, and sends new connections to the best targets.
     pub async fn refresh_targets(&mut self) -> anyhow::Result<()> {
         let rounds = if self.logged.is_none() {
             INITIAL_CHECK_ROUNDS

@@ -23,7 +23,7 @@ pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>
                 show(current.as_deref());
                 last = current;
             }
-            // Workers cannot list services, and Docker restarts during a migration.
+            // Errors are expected: workers cannot list services, and Docker restarts during a migration.
             Err(error) => tracing::debug!(error = format!("{error:#}"), "list the services of Docker Swarm"),
         }
     }
@@ -37,7 +37,8 @@ pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Resu
     let Some(host) = PortForwardingFile::new(state_dir).load()? else {
         return Ok(None);
     };
-    // A request to the Engine's socket would start an Engine that the migration has stopped.
+    // Skip the check while Docker is stopped. A request to its socket would start it again through socket
+    // activation, although the migration has stopped it.
     if systemd::property("docker.service", "ActiveState").await? != "active" {
         return Ok(None);
     }

@@ -17,8 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 4096;
 /// Max characters of a response that are shown to users.
 const MAX_EXCERPT_CHARS: usize = 200;
-/// The length of the shortest fragment of a secret that is redacted from a response. Fragments count too,
-/// because a server may echo a secret truncated or escaped.
+/// A fragment of a secret is redacted from a response if it has at least this length. Matching only whole
+/// secrets is not enough, because a server may truncate or escape a secret that it echoes.
 const REDACT_WINDOW: usize = 8;
 
 /// Why an alert could not be posted. The error contains neither the webhook's address nor its token, because
@@ -43,7 +43,7 @@ fn with_colon(text: &str) -> String {
 /// # Errors
 /// The server is unreachable, or its response is not a success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
-    // A new client each time: months may pass between two alerts.
+    // Create a new client each time, because months may pass between two alerts.
     let client = http_client::client(&webhook.url, None)?
         .build()
         .map_err(HttpError::from)?;
@@ -54,7 +54,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookRespons
     let response = http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
     let status = response.status();
     let body = Limited::new(reqwest::Body::from(response), MAX_RESPONSE_BYTES).collect();
-    // The status decides success, so a failure to read the body is ignored.
+    // Only the status code determines success, so a failure to read the body is ignored.
     let body = timeout(REQUEST_TIMEOUT, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let text = response_excerpt(&String::from_utf8_lossy(&body), webhook);
@@ -74,7 +74,7 @@ fn response_excerpt(text: &str, webhook: &Webhook) -> String {
     let query = uri.as_ref().and_then(Uri::query).unwrap_or_default();
     let values = query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
     let secrets = [webhook.token.as_deref(), path, Some(query)];
-    // A short value, such as the 1 of `silent=1`, is no secret.
+    // A short value, such as the `1` in `silent=1`, is not a secret.
     let secrets = secrets
         .into_iter()
         .flatten()

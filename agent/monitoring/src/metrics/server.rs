@@ -38,7 +38,7 @@ const CONNECTION_LIMITS: Limits = Limits {
     max_per_client: 16,
     grace: Duration::ZERO,
 };
-/// Timeouts for a client's first request, and for each further one.
+/// Timeouts for a client's first request, and for each later request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Timeout for a denied client's request.

@@ -62,8 +62,8 @@ pub fn interfaces() -> BTreeMap<String, InterfaceStats> {
 }
 
 /// Counters of the physical interfaces only, because bridges, bonds and VLANs would count the same packets
-/// again. If there is none, as in some virtual machines and containers, uses the interface with the node's
-/// address.
+/// again. Some virtual machines and containers have no physical interface. There, the interface with the
+/// node's address is used.
 fn physical_interfaces(address: &str) -> BTreeMap<String, InterfaceUsageStats> {
     let all = interfaces();
     let is_device = |name: &str| Path::new("/sys/class/net").join(name).join("device").exists();

@@ -107,7 +107,7 @@ impl AddressSet {
             .collect()
     }
 
-    /// The value of `skep.ingress.allow` that admits these clients.
+    /// Returns the value of `skep.ingress.allow` that admits exactly these addresses.
     pub fn to_label(&self) -> String {
         let format_network = |network: &IpNet| match network.prefix_len() == network.max_prefix_len() {
             true => network.addr().to_string(),

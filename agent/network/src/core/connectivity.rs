@@ -25,8 +25,9 @@ use crate::core::tunnel::encrypted_mtu;
 /// How long a newly joined node may stay silent before a fault is reported. This is in addition to the 5 s
 /// that the liveness probes need to detect the silence.
 const NEW_NODE_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting,
-/// or its host may be dead. The managers need 15 s to notice a dead host.
+/// How long to wait before reporting a fault when an established node is silent. The silence may not be a
+/// network fault: the node's agent may be restarting, or its host may be dead. The managers need 15 s to
+/// notice a dead host.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first test of an encrypted path waits this long, so that the two nodes can learn each other's keys.
 const KEY_EXCHANGE_DELAY: Duration = Duration::from_secs(5);

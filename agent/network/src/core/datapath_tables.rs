@@ -81,8 +81,8 @@ impl Inputs<'_> {
     }
 
     /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable
-    /// endpoints qualify. If a service has no reachable endpoint on a network, it falls back on nodes whose
-    /// agent is down.
+    /// endpoints qualify. If a service has no reachable endpoint on a network, its endpoints on nodes whose
+    /// agent is down also qualify.
     fn backend_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
         let is_preferred = |endpoint: &EndpointAssignment| !endpoint.draining && self.is_reachable(endpoint);
         // `served` lists the services that have a reachable endpoint. It is filled only while some node's
@@ -259,7 +259,7 @@ pub fn container_mtu(network: &NetworkAssignment, mtu: u32) -> u32 {
 
 fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
     let entries = inputs.assignments.peers.values().filter_map(|peer| {
-        // The two nodes' links may have different MTUs, and the smaller one counts.
+        // The two nodes' links may have different MTUs, and the smaller MTU applies.
         let mtu = match peer.mtu {
             0 => inputs.mtu,
             peer_mtu => inputs.mtu.min(peer_mtu),

@@ -2,8 +2,8 @@
 //! stops the packets that reach the node's stack without a check by eBPF (see `allow_lists.rs`).
 //!
 //! The bans have their own table, because the table `skep` is replaced as a whole whenever a port changes.
-//! They are in one hash set for each prefix length. An interval set would be shorter, but `nft` reads all its
-//! elements for each change.
+//! The table has one hash set for each prefix length. A single interval set would be shorter, but `nft` reads
+//! all elements of an interval set on every change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ pub const TABLES: [&str; 2] = ["inet skep_deny_a", "inet skep_deny_b"];
 /// With 100,000 elements, that can last so long that other nodes consider this node dead.
 const MAX_TRANSACTION_ELEMENTS: usize = 2000;
 
-/// The bans, and the clients to which they do not apply. Cloning and comparing do not read shared shards.
+/// The bans, and the clients to which they do not apply. Cloning and comparing are cheap, because copies of
+/// the list share their unchanged shards.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DenyRules {
     pub list: DenyList,
@@ -128,7 +129,8 @@ impl InstalledTable {
         (table, scripts)
     }
 
-    /// Returns the scripts that change the table to `desired`, and assumes that they succeed.
+    /// Returns the scripts that change the table to `desired`. Updates `self` as if the scripts had
+    /// succeeded.
     pub fn update(&mut self, desired: &DenyTable) -> Vec<String> {
         let name = self.name;
         let mut scripts = Vec::new();

@@ -4,9 +4,9 @@
 //!
 //! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and
 //! aliases resolve to its VIP, or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks,
-//! and each container has its own names, which include its host name. A task without a health check has its
-//! names from its start, before it listens. The ingress network has no names, because services do not reach
-//! each other through it.
+//! and each container has its own names, which include its host name. A task without a health check gets its
+//! names as soon as it starts, even before it listens. The ingress network has no names, because services do
+//! not reach each other through it.
 //!
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
 //! container. That resolver also knows the `--dns` servers and the names on the node's local networks.
@@ -201,7 +201,8 @@ impl<'a> TableBuilder<'a> {
                 Some(workload) => policy::dns_egress(workload),
                 None => container.had_egress_rules.then(Egress::default),
             };
-            // Under egress rules, the container itself may not reach the node's name servers.
+            // A container with egress rules is not treated as a VPN, because the rules may block its own
+            // queries to the node's name servers.
             let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
             let client = Client {
                 identities: container.workload.map(policy::identities).unwrap_or_default(),
@@ -228,7 +229,7 @@ impl<'a> TableBuilder<'a> {
     }
 }
 
-/// Lists who may see each address on an isolated network.
+/// Returns, for each address on an isolated network, the identities that may resolve it.
 fn audiences<'a>(
     isolation: &Isolation,
     owners: impl Iterator<Item = (&'a Option<WorkloadAssignment>, &'a Vec<Address>)>,

@@ -99,7 +99,7 @@ impl ZoneInputs<'_> {
         }
         for name in &named.names {
             let name = name.to_ascii_lowercase();
-            // If a router has this host name, the name leads to the gateway.
+            // If a gateway router has this host name, the name must resolve to the gateway instead.
             if !self.hosts.contains(&format!("{name}.{zone}")) {
                 zones.add(zone, &name, address_entry(self.addresses(named)));
             }

@@ -60,7 +60,7 @@ pub struct DriverRecords {
     pub bridges: Bridges,
 }
 
-/// The host's bridges, classified by means of the Engine's network list.
+/// The host's bridges, classified using the Engine's list of networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridges {
     /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
@@ -520,8 +520,9 @@ fn join_response(
             network.gateway.to_string()
         },
         static_routes: routes.chain(default_v6).collect(),
-        // Disable Docker's fallback gateway only on internal networks. Any other container then gets a
-        // default route through docker_gwbridge if it loses its other network.
+        // Disable Docker's fallback gateway only on internal networks. On other networks, the fallback gives
+        // a container a default route through docker_gwbridge if the container loses the network that
+        // provided its default route.
         disable_gateway_service: network.internal,
     }
 }

@@ -206,8 +206,8 @@ fn is_confined() -> String {
     format!("meta mark {CONFINED_MARK:#x}")
 }
 
-/// Returns the chains that keep a confined container from reaching published ports with its node's
-/// address. Its connections enter the mesh on this node, whichever node it dials, and get the source
+/// Returns the chains that keep a confined container from reaching published ports with its node's address.
+/// The container's connections enter the mesh on this node, whichever node it dials, and are SNATed to
 /// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
 fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     let is_confined = is_confined();
@@ -341,8 +341,9 @@ fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> Strin
     let address = bridge.address.addr();
     let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
     let node = inputs.node_address;
-    // Replies to loopback clients carry the bridge's address while they are routed. The alternative,
-    // `route_localnet`, would open the loopback to the bridge even after Skep is removed.
+    // Replies to loopback clients get the bridge's address as a temporary destination, so that the kernel
+    // routes them. The alternative, `route_localnet`, would expose the loopback to the bridge even after Skep
+    // is removed.
     let loopback_reply =
         format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
     let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));

@@ -16,8 +16,8 @@ use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// The largest number of observers (nodes that grant leases for a floating IP) that cannot keep a majority
-/// when one of them fails. See `docs/concepts/failover.md`.
+/// With this many observers or fewer, the failure of one observer leaves no majority. Observers are the nodes
+/// that grant leases for a floating IP. See `docs/concepts/failover.md`.
 const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
 
 /// Where and how this node would hold one floating IP.
@@ -59,7 +59,8 @@ pub struct Interface {
     pub local_address: Option<Ipv4Addr>,
     /// The gateway of the default route through this interface.
     pub router: Option<Ipv4Addr>,
-    /// The address's subnet, if no address of this node already gives the kernel a route to it.
+    /// The floating IP's subnet, if it needs a route. `None` if one of this node's addresses already provides
+    /// that route.
     pub route: Option<IpNet>,
 }
 

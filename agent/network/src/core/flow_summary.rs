@@ -238,7 +238,7 @@ impl<'a> NameIndex<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
-                // A packet that refuses a connection is shown as the connection attempt itself, so swap its
+                // A packet that refuses a connection is shown as the refused connection attempt, so swap its
                 // source and destination.
                 if sample.refuses { (to, from) } else { (from, to) }
             }
@@ -372,7 +372,8 @@ impl<'a> NameIndex<'a> {
     }
 }
 
-/// Names the rule that causes the drop reason, such as `skep.network.from of db`. Empty for other reasons.
+/// Returns the name of the policy rule behind a drop reason, such as `skep.network.from of db`. Empty if no
+/// rule causes that reason.
 fn rule_text(
     reason: DropReason,
     from: &FlowEnd,

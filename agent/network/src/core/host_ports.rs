@@ -11,8 +11,8 @@ use skep_ebpf_loader::Protocol;
 
 use crate::core::published_ports::Port;
 
-/// The ports from which `-p 80` and `-P` choose. Docker uses this range, too: the default of
-/// `ip_local_port_range`.
+/// The range from which `-p 80` and `-P` choose a host port. Docker uses the same range, which is the default
+/// of `ip_local_port_range`.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 32768..=60999;
 
 /// A port of this node that is forwarded to one container. Each address family has its own record.
@@ -53,8 +53,8 @@ impl PortRecord {
 }
 
 /// Returns the host ports that a `docker run -p` binding could use, best first. Each candidate has one record
-/// per address family. `previous` lists the container's ports from before Docker moved them to another of its
-/// networks.
+/// per address family. `previous` lists the ports that the container had before Docker moved its bindings to
+/// another of its networks.
 ///
 /// # Errors
 /// When the protocol or the address is not supported.

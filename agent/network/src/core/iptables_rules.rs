@@ -119,7 +119,7 @@ fn mesh_rule() -> Vec<String> {
     rule.split(' ').map(str::to_string).collect()
 }
 
-/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated
+/// The rules that let our packets pass. Containers may send anything, but receive only replies and DNATed
 /// connections.
 fn accept_rules() -> [Vec<String>; 2] {
     let any = format!("{}+", NAME_PREFIX);

@@ -97,10 +97,11 @@ struct Endpoint<'a> {
 }
 
 impl Endpoint<'_> {
-    /// The flags that follow from the container's networks and egress rules.
+    /// Returns the `Workload` flags that result from the container's networks and egress rules.
     fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
         let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
-        // All tasks with published ports share the ingress network, so it must not offer a way around rules.
+        // All tasks with published ports share the ingress network. Isolate this endpoint there too, or the
+        // container could use that network to bypass its rules.
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
             Some(owner) if owner.audit => Workload::ISOLATED_AUDIT,
             Some(_) => Workload::ISOLATED,
@@ -129,7 +130,8 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .filter_map(|network| Some((&network.network_id, Isolation::of(network)?)))
         .collect();
     let endpoints = endpoints(assignments, locals, &isolated);
-    // The data plane may still have rules for an endpoint without a known owner, and then needs its peers.
+    // An endpoint with an unknown owner may still have rules in the data plane. To evaluate them, the data
+    // plane needs the workloads of the network's other endpoints.
     let needs_workloads = |endpoint: &&Endpoint<'_>| {
         let has_rules =
             |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
@@ -235,7 +237,8 @@ fn endpoints<'a>(
     endpoints
 }
 
-/// Adds a workload's rules to the policy, and returns its entry without the flags of its networks.
+/// Adds a workload's rules to the policy, and returns the workload's entry. The entry does not include the
+/// flags of its networks.
 fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     let [service, stack] = identities(owner);
     let mut allow = |peer, ports| {
@@ -274,8 +277,8 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     }
 }
 
-/// The identities that may connect, with their ports. The managers refuse an invalid label. Should one arrive
-/// anyway, it allows nothing.
+/// The identities that may connect, with their ports. The managers refuse an invalid label. If an invalid
+/// label arrives anyway, no client is allowed.
 fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
     let rules = owner
         .ingress
@@ -317,8 +320,8 @@ fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
     })
 }
 
-/// Lets a task with egress rules reply on its host-mode ports. One range covers them all, because the
-/// firewall checks each reply anyway.
+/// Lets a task with egress rules reply on its host-mode ports. A single range from the lowest to the highest
+/// port is safe, because the firewall also checks each reply.
 fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
     let ports = task
         .ports
@@ -374,7 +377,8 @@ fn restricted_ports(assignments: &Assignments) -> Vec<RestrictedPort> {
     restricted
 }
 
-/// The DNS part of a workload's egress rules, or `None` if it has no such rules.
+/// Returns the egress rules that the DNS server applies to a workload, or `None` if the workload has no
+/// egress rules.
 pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     owner.egress.as_ref()?;
     let mut egress = Egress {
@@ -394,7 +398,7 @@ pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     Some(egress)
 }
 
-/// The label whose rule causes this drop reason, or `None` if the reason is not a rule.
+/// Returns the label of the policy rule behind this drop reason, or `None` if no rule causes that reason.
 pub fn rule_label(reason: DropReason) -> Option<&'static str> {
     match reason {
         DropReason::Isolated => Some(ISOLATE_LABEL),
@@ -405,7 +409,7 @@ pub fn rule_label(reason: DropReason) -> Option<&'static str> {
     }
 }
 
-/// Adds names to the counters of violations. Leaves out the services that this node no longer knows.
+/// Adds service names to the violation counters. Omits services that this node no longer knows.
 pub fn name_violations(
     assignments: &Assignments,
     counts: &BTreeMap<ViolationKey, u64>,

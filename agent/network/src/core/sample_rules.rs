@@ -58,7 +58,7 @@ fn port_forwarding_script() -> String {
         name: "docker0".to_string(),
         addresses: vec![NODE.into()],
     }];
-    // The second script is that of a host behind NAT.
+    // The second script is for a host behind NAT.
     rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 

@@ -3,8 +3,8 @@
 //! the service that publishes the port.
 //!
 //! Reserving the port with a socket (`io/port_reservation.rs`) is not enough, because masquerading keeps a
-//! container's source port even then. So these rules run before Docker's rules, and give such a connection
-//! another port.
+//! container's source port even if that port is reserved. So these rules run before Docker's rules, and give
+//! such a connection another port.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 /// published.
 ///
 /// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other
-/// interfaces, such as a VPN, may or may not be masqueraded, so the rules must find out. If a masqueraded
-/// packet would leave with a published source port, the rules drop it and remember the interface that it came
-/// from. The sender's next packet then gets another port.
+/// interfaces, such as a VPN, may or may not be masqueraded, so the rules detect it at run time. If a
+/// masqueraded packet would leave with a published source port, the rules drop it and remember the interface
+/// that it came from. The sender's next packet then gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);

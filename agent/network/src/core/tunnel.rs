@@ -98,8 +98,8 @@ pub fn peers(assignments: &Assignments) -> BTreeMap<Bytes, Peer> {
 }
 
 /// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and
-/// are sent to the last one. The last address belongs to the newest key that has a session, so a new key is
-/// used only once it works.
+/// are sent to the last one. The last address belongs to the newest key that has a WireGuard session, so a
+/// new key is used only after its handshake has succeeded.
 pub fn tunnel_addresses(
     assignments: &Assignments,
     peers: &BTreeMap<Bytes, Peer>,

@@ -44,8 +44,8 @@ pub fn uplinks(
         } else if !addresses.is_empty() {
             kind(snapshot, link)
         } else if is_bridge {
-            // List this bridge although it has no address. Allow lists let in traffic from every bridge that
-            // is not listed as an uplink.
+            // List this bridge as an uplink although it has no address. Otherwise its traffic would bypass
+            // the allow lists, which trust every bridge that is not an uplink.
             UplinkKind::Unattached
         } else {
             return None;
@@ -87,8 +87,9 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
         .collect()
 }
 
-/// Returns the value of [`NodeDescription::other_addresses`]. Public addresses come first, because egress rules
-/// would count an omitted one as the internet. Floating IPs are left out, so that a failover causes no report.
+/// Returns the value of [`NodeDescription::other_addresses`]. The list has a max length. Public addresses
+/// come first, because egress rules would treat an omitted public address as part of the internet. Floating
+/// IPs are omitted, so that a failover does not change the node's description.
 pub fn reported_addresses(
     uplinks: &[UplinkEntry],
     data_path_address: IpAddr,

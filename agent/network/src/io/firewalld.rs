@@ -111,8 +111,7 @@ async fn dbus_call<T: DeserializeOwned>(
 ) -> Result<T, ToolError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
-    // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from
-    // the agent.
+    // Unset `NOTIFY_SOCKET`. Otherwise systemd would treat busctl's error reports as messages from the agent.
     busctl.env_remove("NOTIFY_SOCKET");
     let output = busctl.args(object).args(args).kill_on_drop(true).output();
     let output = timeout(CALL_TIMEOUT, output)

@@ -126,7 +126,8 @@ impl HostPorts {
             let reservation = loop {
                 match self.bind(record, request.container, request.snapshot) {
                     Ok(reservation) => break Some(reservation),
-                    // The kernel has no IPv6, and the user did not explicitly request an IPv6 address.
+                    // Skip the IPv6 socket if the kernel has no IPv6 and the user did not explicitly request
+                    // an IPv6 address.
                     Err(error) if records.len() > 1 && error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                         break None;
                     }
@@ -219,7 +220,7 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    // Connections of an earlier owner in TIME_WAIT must not block the port.
+    // Set SO_REUSEADDR, so that the previous owner's connections in TIME_WAIT do not block the bind.
     socket.set_reuse_address(is_tcp)?;
     socket.bind(&address.into())?;
     if is_tcp && address.is_ipv6() {
@@ -232,8 +233,8 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Formats a bind error in Docker's wording. "address already in use" must be lower case. The task reconciler
-/// treats "Address already in use" as an IP address conflict, and would retry silently.
+/// Formats a bind error in Docker's wording. "address already in use" must be lower case, because the task
+/// reconciler treats "Address already in use" as an IP address conflict, and would retry silently.
 fn describe_bind_error(record: &PortRecord, error: &io::Error) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);

@@ -378,8 +378,8 @@ impl Links {
     }
 
     async fn find_by_name(&self, name: &str) -> Result<Option<Link>, LinkError> {
-        // This lists all interfaces. A lookup by name would have to distinguish "no such device" from other
-        // errors.
+        // List all interfaces instead of looking up the name. A lookup would have to distinguish "no such
+        // device" from other errors.
         let messages = self.interfaces().await?;
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }

@@ -81,8 +81,8 @@ pub async fn apply_deny_table(script: &str) -> Result<(), ToolError> {
     run("update table skep_deny", &["-f", "-"], script).await
 }
 
-/// Whether this table of the deny list is in force. Checks a command without running it, because `nft list`
-/// would read all bans.
+/// Whether the deny list table `name` is active. This dry-runs a command on the table (`nft -c`), because
+/// `nft list` would read all bans.
 ///
 /// # Errors
 /// When nft is not installed.

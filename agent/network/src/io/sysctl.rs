@@ -149,8 +149,8 @@ pub fn enable_ipv6_forwarding() -> Result<(), FileError> {
     write(Path::new(IPV6_CONF_DIR).join("all/forwarding"), "1")
 }
 
-/// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and
-/// so sends nothing itself.
+/// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, so it
+/// sends no packets of its own on that interface.
 ///
 /// # Errors
 /// When a setting cannot be written.

@@ -1,5 +1,5 @@
 //! Decides whether a router should send clients to this node. `agent/network/src/floating_ip/io/anycast.rs`
-//! keeps the routes that a BGP daemon exports.
+//! manages the routes that a BGP daemon exports.
 
 use skep_model::Assignments;
 

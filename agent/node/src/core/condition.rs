@@ -31,7 +31,7 @@ pub enum Component {
     ManagerData,
     /// This node's manager has stopped.
     Manager,
-    /// The last network reconciliation failed in part.
+    /// Part of the last network reconciliation failed.
     Network,
     /// The connectivity tests between this node and others failed.
     Connectivity,
@@ -69,9 +69,9 @@ impl Component {
 /// included.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
-    /// The problem texts of each component. No list and no text is empty.
+    /// The problem texts of each component. Never contains an empty list or an empty text.
     problems: BTreeMap<Component, Vec<String>>,
-    /// Networks that this node has besides the swarm's, as CIDR texts.
+    /// This node's non-swarm networks, in CIDR notation.
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
@@ -107,7 +107,7 @@ impl Condition {
         components.flat_map(|(component, texts)| texts.iter().map(|text| (*component, text.as_str())))
     }
 
-    /// Returns the problems whose check name and remedy follow from their component alone.
+    /// Returns findings for the components that have a fixed check name and remedy.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
         let finding = |(component, text): (Component, &str)| {
             component

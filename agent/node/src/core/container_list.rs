@@ -19,11 +19,11 @@ pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
     }
 }
 
-/// The state of a container that is listed but cannot be inspected.
+/// Returns the state to assume for a container that is listed but cannot be inspected.
 pub fn without_inspection(cached: Option<&Container>, row: Container) -> Container {
     let Some(cached) = cached else { return row };
     match (&cached.phase, &row.phase) {
-        // Keep a cached exit, because the exit event arrives before the list shows the exit.
+        // Trust the cached exit: the exit event arrives before the Engine updates its list.
         (Phase::Exited { .. }, _) => cached.clone(),
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: cached.phase.clone(),

@@ -15,8 +15,8 @@ ff02::1\tip6-allnodes
 ff02::2\tip6-allrouters
 ";
 
-/// The addresses for the task's host name. Returns `None` if Docker's own file is correct, because the task
-/// is either not on the ingress network or on no other network.
+/// The addresses for the task's host name. Returns `None` unless the task is on both the ingress network and
+/// another network. In all other cases, Docker's own file is correct.
 pub fn hostname_addresses(task: &TaskAssignment, assignments: &Assignments) -> Option<Vec<IpAddr>> {
     let is_ingress = |id: &NetworkId| {
         assignments

@@ -10,7 +10,7 @@ use skep_orchestrator::ipam::{is_narrow_route, overlap, overlap_warning};
 /// largest networks are reported.
 const MAX_NETWORKS: usize = 200;
 
-/// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.
+/// Returns the route destinations to report to the managers, sorted and limited in number.
 pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
     let is_other = |net: &Ipv4Net| {
         let first = net.network();

@@ -33,12 +33,12 @@ pub struct Observed {
     pub containers: BTreeMap<String, Container>,
     /// The last status that this node reported for each task.
     pub statuses: BTreeMap<TaskId, TaskStatus>,
-    /// When each task was first due to stop (*withdrawn*): its desired state rose above RUNNING, or its
-    /// assignment disappeared.
+    /// The time at which each task was *withdrawn*. A task is withdrawn when its desired state advances past
+    /// RUNNING, or when its assignment disappears.
     pub withdrawn: BTreeMap<TaskId, Millis>,
     /// Stopping tasks that have no connections left, or whose drain time is over.
     pub drained: BTreeSet<TaskId>,
-    /// Tasks that have opened their port, or that have not done so within [`LISTEN_DEADLINE_MS`].
+    /// Tasks that have opened their port, or whose [`LISTEN_DEADLINE_MS`] has expired.
     pub listening: BTreeSet<TaskId>,
     /// Ids of the networks that each gateway container was last connected to.
     pub connected: BTreeMap<TaskId, BTreeSet<NetworkId>>,
@@ -161,8 +161,8 @@ impl Observed {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)
     }
 
-    /// Returns the task's state: the one that this node reported or the one that the managers have, whichever
-    /// is further along.
+    /// Returns the later of two task states: the state that this node reported, and the state that the
+    /// managers have.
     pub fn state_of(&self, task: &TaskAssignment) -> i32 {
         let reported = self.statuses.get(&task.id).map_or(0, |s| s.state);
         reported.max(task.observed_state)
@@ -290,8 +290,8 @@ impl StatusReporter<'_> {
         self.state = state as i32;
         let mut status = status(state, message, err, container, self.wall);
         let dynamic = container.map_or(&[][..], |container| &container.dynamic_ports);
-        // Dynamically chosen host ports are reported before the container starts, so that their allow list is
-        // in force by then.
+        // Dynamically chosen host ports are reported before the container starts, so that the data plane
+        // enforces their allow list from the start.
         if state == TaskState::Running || (state < TaskState::Running && !dynamic.is_empty()) {
             let host = self
                 .task
@@ -344,8 +344,8 @@ fn container_status(container: &Container) -> ContainerStatus {
     }
 }
 
-/// Moves a task towards RUNNING, or towards READY if that is its desired state. A task that ended stays
-/// ended: its replacement is another task.
+/// Moves a task towards RUNNING, or towards READY if that is its desired state. An ended task is never
+/// restarted; a new task replaces it.
 fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, observed: &Observed) {
     let task_id = reporter.task.id.clone();
     let desired_state = reporter.task.desired_state;
@@ -462,9 +462,9 @@ fn is_gateway(task: &TaskAssignment) -> bool {
     task.spec.container.image == gateway::IMAGE
 }
 
-/// Moves a task towards SHUTDOWN; with REMOVE, its container is removed, too. The stop signal waits until no
-/// node sends the task new flows, and then until its connections have ended or the service's drain time is
-/// over.
+/// Moves a task towards SHUTDOWN. If the desired state is REMOVE, also removes its container. Before the stop
+/// signal, the node waits until no node sends the task new flows. It then waits until the task's connections
+/// have ended, or the service's drain time is over.
 fn plan_shutdown(
     reporter: &mut StatusReporter,
     container: Option<&Container>,

@@ -75,9 +75,9 @@ pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snaps
 
 /// Returns the NICs to record for this node's addresses, and whether any address has been replaced.
 ///
-/// For the addresses in `settled`, the recorded [`Nic::other_addresses`] are kept as they are. An address
-/// that was added later can then still count as the replacement. This matters because some hosts have both
-/// the old and the new address for a while.
+/// Some hosts have both the old and the new address for a while. If the new address were added to
+/// [`Nic::other_addresses`] then, it could not become the replacement. That list is therefore not updated for
+/// the addresses in `settled`.
 pub fn update_nics(
     addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

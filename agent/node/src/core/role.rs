@@ -83,8 +83,8 @@ pub fn renewal_delay(claims: &CertClaims, jitter: f64) -> Duration {
     Duration::from_secs(lifetime).mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
 }
 
-/// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this
-/// node's clock (`now`, Unix seconds).
+/// Whether `new` may replace `old`. A valid certificate is never replaced by an expired one. `now` is this
+/// node's time, in Unix seconds.
 pub fn may_replace(old: &CertClaims, new: &CertClaims, now: i64) -> bool {
     new.not_after > now || old.not_after <= now
 }

@@ -10,8 +10,8 @@ use skep_model::{TaskId, TaskState};
 use super::plan::Observed;
 
 /// Returns the tasks in `with_files` whose container has ended or will never start. Unknown tasks are
-/// returned only after the managers have sent the complete assignments. Until then, they may belong to an
-/// earlier session.
+/// returned only after the managers have sent the complete assignments. Before that, such a task may belong
+/// to an earlier session.
 pub fn stale_tasks(
     with_files: &BTreeSet<TaskId>,
     desired: &DesiredState,

@@ -14,8 +14,8 @@ use skep_network::io::links::Links;
 use super::interfaces::{addresses, record_interfaces};
 use super::{Daemon, State, restart};
 
-/// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the
-/// switch.
+/// Debounces netlink notifications, which come in bursts. Also the min time that an address must be missing
+/// before the node switches to a new one.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// The addresses are also polled at this interval, in case a notification is missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);

@@ -116,8 +116,8 @@ async fn prepare_network(
     ))
 }
 
-/// Waits for the network, which is still starting right after an init or a join. Returns an error at once if
-/// its start has failed.
+/// Waits for the network, which is still starting right after an init or a join. Fails at once if the network
+/// has failed to start.
 async fn wait_for_network(channels: &MemberChannels) -> Result<Arc<Network>, ApiError> {
     let has_failed = |condition: &Condition| condition.problem(Component::NetworkStart).is_some();
     let up = async {

@@ -19,7 +19,7 @@ use super::{Daemon, State};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
-/// Resumes the swarm membership as far as the remaining files allow. If the node's certificate is lost, it
+/// Resumes the swarm membership as far as the remaining files allow. A node that has lost its certificate
 /// contacts no manager.
 pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
     let mut text = chain(failure);

@@ -101,8 +101,8 @@ impl Daemon {
 async fn find_manager_with_leader(channels: &MemberChannels) -> Option<String> {
     match channels.manager() {
         Some(manager) => manager.find_peer_with_leader().await,
-        // The swarm continued without this former manager and made it a worker. Use the manager of its
-        // session.
+        // This node was a manager, but the swarm continued without it and demoted it. Return the manager that
+        // its session is connected to.
         None => channels.session_status.borrow().manager.clone(),
     }
 }

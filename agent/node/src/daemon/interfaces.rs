@@ -18,7 +18,7 @@ use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
 use crate::state::AgentContext;
 
-/// Updates the stored addresses to those that the node has now. An address without a known successor is left
+/// Replaces the stored addresses with the node's current ones. An address without a known replacement is left
 /// unchanged.
 pub async fn update_addresses(
     context: &AgentContext,
@@ -72,7 +72,8 @@ pub async fn update_addresses(
         // A failure to store the address is only logged, because the next start finds the address again.
         tracing::warn!(error, "keep the new address");
     }
-    // Record the interfaces now, because the address may change again before the watcher has seen it.
+    // Record the interfaces now, because the address may change again before `address_change.rs` has seen the
+    // new address.
     let advertised = member_info
         .advertise
         .parse()

@@ -33,7 +33,7 @@ const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
     pub(super) advertise: SocketAddr,
-    /// The data path address. Empty means the same as `advertise`.
+    /// The data path address. If it is empty, `advertise` is used.
     pub(super) data_path: String,
 }
 
@@ -256,7 +256,7 @@ pub(super) fn with_default_port(remote: &str) -> String {
     }
 }
 
-/// Looks up a manager. Prefers an address to which this host has a route, and then IPv4.
+/// Looks up a manager. Prefers addresses that this host has a route to. Among those, prefers IPv4.
 pub(super) async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
     let found = tokio::net::lookup_host(with_default_port(manager)).await;
     let found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
@@ -327,8 +327,8 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
     )
 }
 
-/// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the
-/// session sends the rest later.
+/// Describes this node with the Engine's info. If the Engine is down, the description has only the host's
+/// data. The session sends the rest later.
 pub(super) async fn describe(context: &AgentContext) -> NodeDescription {
     // The local networks are read here, because the first subnets are chosen before there is a session.
     let local_networks = local_networks::read().await.unwrap_or_else(|failure| {

@@ -20,7 +20,7 @@ use super::leave_notification::notify_managers;
 use super::{Daemon, State};
 use crate::state::MemberChannels;
 
-/// Upper bound for other nodes to take over this node's floating IPs.
+/// How long to wait for other nodes to take over this node's floating IPs.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Max attempts to remove the containers. The Engine refuses to remove a container whose removal is already
 /// in progress.
@@ -102,7 +102,8 @@ impl Daemon {
     }
 
     /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave
-    /// is incomplete. The node then reports that, even after a restart, until the leave is repeated.
+    /// is incomplete. The node then reports the incomplete leave, even after a restart, until the user
+    /// repeats the command.
     fn finish_leave(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
         errors.extend(in_place(|| wipe(&self.context.state_dir, removed.is_ok())));
         for failure in errors {

@@ -35,8 +35,8 @@ pub(super) async fn notify_managers(
         let result = retry_leave(leave, progress).await;
         return result.map_err(|failure| recovery_hint(&channels.node_id, &failure));
     }
-    // Notify the managers unless this node's own manager knows no leader. A sole manager has nobody else to
-    // notify, and a stopped manager would not respond to its own request.
+    // This node is a worker or the only manager. Skip the notification if it is a manager without a leader:
+    // there is no other manager to notify, and a stopped manager would not respond to its own request.
     let manager = channels.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(NOTIFY_TIMEOUT).await
@@ -50,7 +50,8 @@ fn is_one_of_several_managers(channels: &MemberChannels) -> bool {
     if let Some(manager) = channels.manager() {
         return manager.has_peers();
     }
-    // No manager runs here: it fails to start, or the node was just promoted.
+    // No manager is running here, but the node may still be one: its manager may be failing to start, or the
+    // node was just promoted.
     let assigned_raft_id = channels
         .desired
         .borrow()

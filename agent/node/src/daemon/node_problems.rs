@@ -82,7 +82,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     found
 }
 
-/// Lists the damaged files that were replaced. They are kept for later analysis.
+/// Lists the damaged files that the node has replaced, and kept for later analysis.
 pub fn damaged_files(context: &AgentContext) -> Vec<PathBuf> {
     let dirs = [context.state_dir.clone(), context.state_dir.join("network")];
     in_place(|| {
@@ -165,7 +165,7 @@ fn lacks_address(channels: &MemberChannels) -> bool {
     }
 }
 
-/// Whether this node reaches no other node. If so, the problem may be its own network.
+/// Whether all other nodes are unreachable. If so, the fault may be in this node's own network.
 fn is_isolated(channels: &MemberChannels) -> bool {
     let network = channels.network();
     network.is_none_or(|network| network.is_isolated())

@@ -62,7 +62,7 @@ impl Daemon {
         wait_for_handshake(&self.member_channels()?, manager.to_string()).await
     }
 
-    /// The addresses that this node has stored, and the addresses that it should have.
+    /// Returns this node's stored addresses, and the addresses that it should use now.
     pub(super) fn own_addresses(
         &self,
         channels: &MemberChannels,
@@ -74,7 +74,7 @@ impl Daemon {
         let advertise = member_info.advertise.parse();
         let advertise: SocketAddr = advertise
             .map_err(|e| error(500, format!("the stored address {}: {e}", member_info.advertise)))?;
-        // Without a data path address of its own, the node uses the advertised address.
+        // The data path address defaults to the advertised address.
         let before = NodeAddresses {
             listen: member_info.listen,
             advertise,

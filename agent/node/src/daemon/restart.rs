@@ -16,9 +16,10 @@ use super::{Daemon, MANAGER_START_TIMEOUT, State, damaged_state, interfaces};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
-/// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has
-/// one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state
-/// is damaged, the agent still runs and reports the problem, because the node's tasks need it.
+/// Resumes the stored membership. The node acts on its cached assignments at once. If the node is a manager,
+/// the manager starts concurrently, and a failed start is retried forever. A locked manager waits for its
+/// key. If the stored state is damaged, the agent still runs and reports the problem, because the node's
+/// tasks need the agent.
 pub async fn resume(daemon: &Arc<Daemon>) {
     let mut slot = daemon.lock_member().await;
     resume_membership(daemon, None, &mut slot).await;
@@ -101,8 +102,8 @@ pub(super) fn start_params(
         .to_string();
     let mut managers = desired.managers().unwrap_or_default();
     let addresses = &mut managers.addresses;
-    // Also try the older stored addresses. If one of them is still a manager, it leads to the current
-    // managers.
+    // Also try the older stored addresses. If a manager still responds at one of them, the node learns the
+    // current managers from it.
     let old: Vec<String> = member_info
         .managers
         .iter()

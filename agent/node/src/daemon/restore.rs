@@ -24,8 +24,8 @@ fn already_member_error() -> ApiError {
 }
 
 impl Daemon {
-    /// Restores a swarm from a backup, and returns the manager's `host:port`. On error, this node is in no
-    /// swarm, or in the swarm that it was in before.
+    /// Restores a swarm from a backup, and returns the manager's `host:port`. On error, this node ends up in
+    /// its previous swarm or in no swarm.
     pub(super) async fn restore_swarm(
         &self,
         request: RestoreRequest,

@@ -189,7 +189,7 @@ async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<
         &disks(&daemon.context.host_context()).await,
     );
     found.extend(disk.map(|issue| issue.finding));
-    // The state of a manager that has stopped is out of date.
+    // Ignore a stopped manager, because its state is stale.
     let manager = channels
         .manager()
         .filter(|manager| manager.halted().borrow().is_none())?;

@@ -76,7 +76,7 @@ fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 /// Prints what cannot be removed, and continues with the rest.
 ///
 /// # Errors
-/// Containers of the swarm would be left. Everything that a retry needs is then still in place.
+/// Containers of the swarm would be left. Nothing that a retry needs has been removed in that case.
 pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let socket = docker_socket::engine_socket(options.docker_socket.as_deref());
     let engine = Engine::new(socket.clone());
@@ -92,7 +92,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     notify_managers(&options.state_dir).await;
     if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
-        // Docker's own Swarm may have tasks here by now.
+        // Filter by node id, because Docker's own Swarm mode may be running tasks on this host by now.
         let label_filter = format!("{}={node_id}", label::NODE_ID);
         if let Err(left) = remove_containers(&engine, &label_filter).await {
             bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");

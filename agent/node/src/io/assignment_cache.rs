@@ -6,8 +6,8 @@
 //! Running containers keep their files while the agent is down. New containers wait for the managers.
 //!
 //! The cache is rewritten at each change, so a long deny list has its own file (`deny-list.pb`). The cache
-//! then holds only the shards that differ from that file. After a crash between the two writes, some shards
-//! are newer than the cache, which does no harm.
+//! then holds only the shards that differ from that file. A crash between the two writes leaves some shards
+//! newer than the cache, which is harmless.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,8 @@ struct Record {
     index: u64,
     #[prost(message, required, tag = "4")]
     assignments: Assignments,
-    /// Whether `assignments.deny_list` has only the shards that differ from `deny-list.pb`. An empty shard
-    /// then stands for a removed one.
+    /// Whether `assignments.deny_list` has only the shards that differ from `deny-list.pb`. If so, an empty
+    /// shard marks a removed shard.
     #[prost(bool, tag = "5")]
     has_deny_file: bool,
 }
@@ -73,9 +73,9 @@ impl AssignmentCache {
         }
     }
 
-    /// Loads the cached assignments, whichever node they belong to. A damaged file counts as missing, and is
-    /// retained for analysis. That is safe, because nothing is removed before the managers have sent a
-    /// complete set.
+    /// Loads the cached assignments without checking which node they belong to. A damaged file counts as
+    /// missing, and is retained for analysis. Ignoring the file is safe, because the node removes nothing
+    /// until the managers have sent its complete assignments.
     pub fn load_any(&self) -> Option<DesiredState> {
         let record = match checksummed_file::read(&self.path) {
             Content::Missing => return None,
@@ -144,8 +144,8 @@ impl AssignmentCache {
         self.store_changes(desired, &mut DenyList::new())
     }
 
-    /// Like [`Self::store`], but rarely rewrites a long deny list. `deny_file` is the content of
-    /// `deny-list.pb` as the previous call left it, or empty if that is unknown.
+    /// Like [`Self::store`], but rarely rewrites a long deny list. `deny_file` tracks the content of
+    /// `deny-list.pb` between calls. Pass an empty list if the content is unknown.
     ///
     /// # Errors
     /// When a file cannot be written.

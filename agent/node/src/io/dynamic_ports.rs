@@ -8,8 +8,8 @@ use std::os::fd::OwnedFd;
 use skep_model::{PortConfig, Protocol, PublishMode};
 use skep_orchestrator::network::port_limit::is_dynamic;
 
-/// Fills in the missing numbers. If there were any, returns the value for the container's label
-/// `DYNAMIC_PORTS`.
+/// Assigns a free port to each host-mode port that has no published number. Returns the value for the
+/// container's label `DYNAMIC_PORTS`, or `None` if no port was assigned.
 ///
 /// # Errors
 /// When the kernel has no free port.

@@ -1,6 +1,6 @@
 //! Detects one-to-one NAT when the user chooses a node's addresses, and stores the result in `nat.json`.
-//! Detection at each start would mistake a lost address, such as that of a stopped VPN, for NAT, and send
-//! private traffic through a public interface.
+//! Detection is not repeated at each start, because a missing address, such as that of a stopped VPN, looks
+//! like NAT. The node would then send private traffic through a public interface.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,8 +32,8 @@ pub fn detect(addresses: &NodeAddresses) -> Result<Option<Nat>, SystemError> {
     } else {
         system::source_address_for(SocketAddr::new(public, DEFAULT_PORT))?
     };
-    // An address on the loopback interface gets here too, because `system::interfaces` omits it. Then `local`
-    // equals `public`, and there is no NAT.
+    // An address on the loopback interface also reaches this point, because `system::interfaces` omits that
+    // interface. `local` then equals `public`, so there is no NAT.
     Ok((local != public).then_some(Nat {
         public,
         local,

@@ -10,7 +10,8 @@ use skep_model::CommitProof;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// Min interval between two writes. A newer index stays in memory, and is sent with every node status.
+/// Min interval between two writes. Between writes, the newest index is kept in memory, and is sent with
+/// every node status.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct SeenIndexFile {

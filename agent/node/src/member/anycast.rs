@@ -1,5 +1,5 @@
-//! Advertises this node's anycast addresses while the node can serve. The routes outlive the agent, as the
-//! data plane does, so a restart moves no traffic. `core/anycast.rs` decides when to withdraw them.
+//! Advertises this node's anycast addresses while the node can serve. Like the data plane, the routes outlive
+//! the agent, so an agent restart does not reroute traffic. `core/anycast.rs` decides when to withdraw them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use crate::core::condition::Component;
 use crate::state::{ConditionReporter, MemberChannels};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The poll interval while the host has no anycast address, as is true of most hosts.
+/// The poll interval while the host has no anycast address. Most hosts have none.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels that this task uses.

@@ -18,8 +18,8 @@ use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::watch;
 
-/// The first check after the network is up finds nearly all containers. Later checks catch starts that failed
-/// on an overloaded node.
+/// Interval between checks. The first check after the network is up finds nearly all containers. Later checks
+/// retry starts that failed on an overloaded node.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 pub async fn run(

@@ -83,8 +83,8 @@ async fn wait_until_disconnected(channels: &Channels, delay: Duration) {
     }
 }
 
-/// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which
-/// another manager may have returned.
+/// Passes the session's manager addresses to this node's manager as peer hints. The list includes old
+/// addresses, because a manager may have moved back to one of them.
 fn share_known_addresses(channels: &Channels) {
     let Some(manager) = channels.manager.borrow().clone() else {
         return;
@@ -94,7 +94,7 @@ fn share_known_addresses(channels: &Channels) {
     }
 }
 
-/// Source addresses of probes that differ from their senders' known addresses.
+/// Returns the source address of each probe that did not come from its sender's known address.
 fn probe_sources(channels: &Channels) -> Vec<IpAddr> {
     let network = channels.network.borrow().clone();
     network

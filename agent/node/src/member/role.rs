@@ -1,6 +1,6 @@
 //! Renews this node's certificate, starts or stops its manager after `docker node promote` and `demote`, and
 //! locks its stored keys (`--autolock`). Tasks and the network keep running meanwhile. A failed step is
-//! retried, and appears as `role error` in `skep status`. `core/role.rs` decides when a renewal is due.
+//! retried, and `skep status` shows its error. `core/role.rs` decides when a renewal is due.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,14 +26,13 @@ use crate::core::condition::Component;
 use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
 use crate::state::{ConditionReporter, MemberChannels, RoleStatus};
 
-/// The longest time before the certificate's renewal time is recomputed, because the system clock may be
-/// changed.
+/// The certificate's renewal time is recomputed at least this often, because the system clock may change.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has
 /// recovered.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay before [`Step::JoinRaft`] is repeated. The leader's response can arrive before the log entries
-/// that make this manager a member, so these entries need time to arrive.
+/// The delay before [`Step::JoinRaft`] is repeated. The leader's response can overtake the log entries that
+/// make this manager a member. The delay lets those entries arrive.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// This node's manager, shared with the code that stops the membership.
@@ -110,9 +109,9 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Keeps the node's certificate and manager in line with its role, until the membership ends. Only waits are
-/// cancelled then. A step that starts or stops the manager, or that writes files, runs to completion, because
-/// the node may next remove those files or start another manager.
+/// Keeps the node's certificate and manager in line with its role, until the membership ends. Shutdown
+/// interrupts this task only while it is waiting. A step that starts or stops the manager, or that writes
+/// files, runs to completion, because the node may next remove those files or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut jitter: f64 = rand::random();
@@ -181,9 +180,9 @@ pub async fn run(mut setup: Setup) {
 }
 
 impl Setup {
-    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by
-    /// this process, and takes precedence over the system clock. A clock that is months ahead would always
-    /// trigger a renewal, and a clock that is months behind would never trigger one.
+    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the time of the last
+    /// renewal by this process, and takes precedence over the system clock. Otherwise a clock that is months
+    /// ahead would trigger renewals constantly, and a clock that is months behind would never trigger one.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(claims) = self.channels.identity.borrow().claims() else {
             return Duration::ZERO;
@@ -347,7 +346,7 @@ impl Setup {
         // leader.
         let own_address = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own_address);
-        // The leader may have moved too. This step is then taken again with the leader's new address.
+        // The leader's address may have changed too. Repeat this step if the list of addresses changes.
         let mut managers_rx = self.channels.managers.clone();
         let addresses_changed = async {
             managers_rx

@@ -2,8 +2,8 @@
 //! `agent/network/src/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
 //!
 //! Older Engines start a container without waiting until Skep listens at 127.0.0.11 inside it. So resolv.conf
-//! first names the node's link-local resolver, and is changed once the listener is ready. That normally
-//! happens before the container's process starts.
+//! first points to the node's link-local resolver, and switches to 127.0.0.11 once Skep listens there. That
+//! normally happens before the container's process starts.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
@@ -62,7 +62,7 @@ pub fn create(
     if etc_hosts::hostname_addresses(task, assignments).is_some() {
         files.push((HOSTS, String::new()));
     }
-    // Root in a container may edit the files.
+    // The container's root owns the files, so that it can edit them.
     let (uid, gid) = remap.to_host_ids(0, 0).unzip();
     let write = |(name, text): (&str, String)| {
         let path = dir.join(name);

@@ -53,7 +53,8 @@ impl Inspections {
         }
     }
 
-    /// Inspects a container that has changed. If an inspection is in flight, another follows it.
+    /// Inspects a container that has changed. If an inspection is already in flight, a second one starts when
+    /// it ends.
     pub fn inspect_changed(&mut self, container_id: String, task_id: TaskId) {
         match self.in_flight.get_mut(&container_id) {
             Some(in_flight) => in_flight.is_outdated = true,

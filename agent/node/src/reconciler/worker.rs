@@ -44,9 +44,10 @@ const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// container starts anyway, and the eBPF tables follow later.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi).
-/// The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing
-/// down its network. (The error for a port in use is lower case: `address already in use`.)
+/// Docker's error if another container on the node already has the IP address (moby
+/// daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the
+/// Engine may still be tearing down its network. (The error for a port in use is lower case:
+/// `address already in use`.)
 pub(super) const ADDRESS_IN_USE: &str = "Address already in use";
 
 /// How often a container's sockets are polled.
@@ -64,7 +65,7 @@ pub enum Outcome {
         message: &'static str,
         err: String,
     },
-    /// The task is listening, or the wait for that is over.
+    /// The task is listening, or the wait for its port has timed out.
     Listening,
     /// The task has no connections left, or its drain time is over.
     Drained,
@@ -135,7 +136,8 @@ impl Worker {
         if let Err(outcome) = self.fetch_image(&task).await {
             return outcome;
         }
-        // Docker copies the image's files into an empty volume when it creates the container.
+        // Prepare the volumes first, because Docker copies the image's files into an empty volume when it
+        // creates the container.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
@@ -333,8 +335,8 @@ impl Worker {
         let dir = self.files.directory(&task.id);
         let files = in_place(|| etc_files::create(&dir, task, &desired.assignments, self.engine.remap()));
         context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
-        // A container can query Docker's resolver directly. By default, that resolver may forward from the
-        // host's namespace, where egress rules do not apply.
+        // A container can query Docker's resolver directly. By default, that resolver may forward queries
+        // from the host's namespace, which bypasses egress rules. Make it forward to Skep's resolver instead.
         if !task.needs_docker_resolver() && !task.routes_own_dns() {
             context.docker_upstream = Some(skep_network::core::constants::RESOLVER);
         }
@@ -530,7 +532,7 @@ impl Worker {
         }
     }
 
-    /// Disables connection tracking in the task's container. If that fails, the task is only slower.
+    /// Disables connection tracking in the task's container. A failure only costs performance.
     async fn disable_conntrack(&self, task_id: &TaskId, container_id: &str) {
         if !self
             .channels
@@ -592,9 +594,9 @@ impl Worker {
     /// Waits until the task has no connections, for at most `remaining`.
     ///
     /// This reads the container's own sockets, which show every connection: through a published port, a VIP
-    /// or the task's own address. The flow tables are not enough, because only the client's node knows a
-    /// VIP's flow. The first check is delayed by one poll interval, so that connections that are still in
-    /// flight can arrive.
+    /// or the task's own address. The flow tables are not enough, because a flow to a VIP is stored only on
+    /// the client's node. The first check is delayed by one poll interval, so that connections that are still
+    /// in flight can arrive.
     async fn drain(&self, task_id: &TaskId, pid: i64, remaining: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.channels.desired.borrow();
@@ -705,7 +707,7 @@ fn network_conflict(task: &TaskAssignment, desired: &DesiredState) -> Option<Str
     })
 }
 
-/// Whether the task is on the host network, where open sockets say nothing about the task.
+/// Whether the task is on the host network, where its sockets cannot be told apart from the host's.
 fn uses_host_network(task: &TaskAssignment) -> bool {
     let mut networks = task.networks.iter();
     networks.any(|n| predefined_name(&n.network_id) == Some("host"))

@@ -195,8 +195,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the expired backups of `swarm`, and returns their number. Unreferenced data is only marked,
-    /// and is deleted by a call at least 23 hours later. No backup may run concurrently. `now` is in
+    /// Removes the expired backups of `swarm`, and returns their number. Unreferenced data is only marked for
+    /// deletion; a later call deletes it after at least 23 hours. No backup may run concurrently. `now` is in
     /// nanoseconds since 1970. The backups whose ids are in `keep` never expire.
     pub fn prune(self, swarm: &str, now: i64, keep: &[String]) -> Result<usize, Error> {
         // Remove nothing from a damaged repository, because an expired backup may be the last one that can be
@@ -228,12 +228,12 @@ impl Repository {
         Ok(ids.len())
     }
 
-    /// Returns the pack files that the index lists but that are missing or have the wrong size. If there are
-    /// any, the library sees only the intact, indexed packs from then on.
+    /// Returns the damaged packs: those that the index lists, but that are missing or have the wrong size. If
+    /// there are any, later listings show the library only the intact, indexed packs.
     ///
-    /// The library's checked index leaves out packs that it does not see, so the next backup stores their
-    /// data again. Two kinds of packs must be hidden from it. Truncated packs would make it fail. Packs
-    /// without an index entry would be added to it, although prune would delete them.
+    /// The library's checked index omits packs that are not in the listing, so the next backup stores their
+    /// data again. Two kinds of packs must be hidden. Truncated packs would make the index check fail. Packs
+    /// without an index entry would be added to the index, although prune would delete them.
     fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
         let shared = &self.shared;
         // The index is read first, because a concurrent backup writes its packs before its index.

@@ -29,8 +29,8 @@ fn month(at: i64) -> i64 {
     i64::from(date.year()) * 12 + i64::from(date.month())
 }
 
-/// Returns the backups of `swarm` that the retention policy keeps for none of their volumes. `now` is in
-/// nanoseconds since 1970.
+/// Returns the backups of `swarm` that have expired. A backup expires only if none of its volumes needs it
+/// under the retention policy. `now` is in nanoseconds since 1970.
 pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Backup> {
     let mut old: Vec<&Backup> = backups.iter().filter(|backup| backup.swarm == swarm).collect();
     // Ignore backups with a future timestamp, so that they do not make real ones expire.

@@ -56,8 +56,8 @@ impl SourceFile {
         if size <= self.entry.bytes_on_disk {
             return Ok(0);
         }
-        // A compressed file also takes fewer bytes than its size, so only the file system can tell what is a
-        // hole.
+        // Ask the file system for the holes. Disk usage does not reveal them, because a compressed file also
+        // uses fewer bytes than its size.
         let runs =
             data_ranges(&self.open()?, 0..size).map_err(self.dir.error("read", &self.relative_path))?;
         Ok(size - runs.iter().map(|run| run.end - run.start).sum::<u64>())

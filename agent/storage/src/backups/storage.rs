@@ -77,7 +77,8 @@ impl Storage for DirStorage {
     }
 
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
-        // If the file system was unmounted meanwhile, the backup must not continue in the empty mount point.
+        // Check that the repository is still there. If the file system was unmounted, the backup must not
+        // continue in the empty mount point.
         if name != "config" && !name.starts_with("keys/") {
             let config = self.0.join("config");
             fs::metadata(&config)

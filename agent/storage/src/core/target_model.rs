@@ -24,13 +24,14 @@ pub struct File {
     /// The source file's stamp (inode, size and timestamps) when it was last copied. While the source file
     /// keeps this stamp, both files have the same contents.
     pub synced_stamp: Option<Stamp>,
-    /// The source file whose writes the kernel traces, if any. This file then differs from it only in the
-    /// parts that the trace reports as written.
+    /// The source file whose writes the kernel traces, if any. The target's copy then differs from the source
+    /// file only in the parts that the trace reports as written.
     pub tracked: Option<Inode>,
-    /// When passes began to read only the traced parts of the file, by the clock `io::pages::now`.
+    /// When passes began to read only the traced parts of the file, by the clock `io::tracer::now`.
     pub partly_read_since: Option<Duration>,
-    /// The hash of the attributes, and the access time, that were last sent. A change of the contents resets
-    /// this field, because such a change also updates the target's timestamps and can clear setuid bits.
+    /// The last values sent to the target: the hash of the attributes, and the access time. A write to the
+    /// contents resets this field, because the write also updates the target's timestamps and can clear
+    /// setuid bits.
     pub attributes: Option<(Hash, Time)>,
     /// Whether the standby has the checksum of the current contents.
     pub has_checksum: bool,
@@ -133,7 +134,7 @@ impl Replica {
 
     /// Moves these names and their files to a new replica. `paths` must include all hard links of a file, or
     /// none. The moved files leave empty slots in `files` until the next
-    /// [`arrange`](super::tree_diff::arrange).
+    /// [`sync_tree`](super::tree_diff::sync_tree).
     pub fn split_off(&mut self, paths: &BTreeSet<Vec<u8>>) -> Self {
         let mut subset = Self::default();
         let mut numbers = HashMap::new();

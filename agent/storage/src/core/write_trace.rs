@@ -48,8 +48,8 @@ pub const EVENT_GROUPS: [&[&str]; 4] = [
 /// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale
 /// pages from its cache.
 pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
-/// The longest time that a direct write, or a change that the trace does not locate (a bypass), is assumed to
-/// take.
+/// The assumed max duration of a direct write or of a bypass (a change whose byte range the trace does not
+/// report).
 const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
 /// The max number of tracked direct writes without a reported end. Any further write marks the entire file as
 /// changed, which bounds memory use.
@@ -58,8 +58,8 @@ const MAX_UNFINISHED: usize = 1 << 16;
 /// (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
-/// A folio that was reported less than this long before a sync may still be dirty after it. The kernel
-/// reports a dirty folio slightly before a sync can find it.
+/// The kernel reports a dirty folio slightly before a sync can find it. So a folio that was reported within
+/// this window before a sync may still be dirty after the sync.
 const SYNC_RACE_WINDOW: Duration = Duration::from_millis(100);
 
 /// A trace event. Inodes are identified without their device, so a file with the same number on another

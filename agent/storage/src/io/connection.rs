@@ -18,7 +18,8 @@ use crate::error::Error;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a closing side waits for its last message to be delivered, or for the peer's last message.
+/// How long a side that closes the connection waits to deliver its last message, or to receive the peer's
+/// last message.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The capacity of each queue, in frames.
 const QUEUE_CAPACITY: usize = 16;

@@ -156,7 +156,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         let mut tracer = self.tracer.lock();
         tracer.watches.remove(&self.id);
-        // The error is ignored: the old filter only lets unneeded events through, and the next change of a
+        // Ignore the error. The old filter only lets some unneeded events through, and the next update of a
         // watch reports the error.
         drop(tracer.set_filter());
     }
@@ -303,7 +303,7 @@ impl Tracer {
     }
 
     /// Whether tracing is still on. The kernel turns all tracers off after an oops, and an administrator can
-    /// do the same.
+    /// also turn them off.
     fn is_tracing(&self) -> bool {
         let is_on = || fs::read(self.instance.path.join("tracing_on")).is_ok_and(|text| text == b"1\n");
         self.filtered.is_some() && is_on()
@@ -337,8 +337,8 @@ impl Tracer {
     }
 }
 
-/// An instance of the kernel's tracer. If the process is killed, the instance remains until the next process
-/// creates one.
+/// An instance of the kernel's tracer. If the process is killed, the instance remains until another process
+/// creates its own instance and removes the unused ones.
 struct Instance {
     path: PathBuf,
     /// The `instances` directory. It stays locked until the pipe is open, so that no other process removes
@@ -354,7 +354,7 @@ impl Instance {
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with(INSTANCE_PREFIX) {
-                // This fails for an instance that a process still uses.
+                // The removal fails if another process still uses the instance.
                 drop(fs::remove_dir(entry.path()));
             }
         }

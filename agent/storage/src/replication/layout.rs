@@ -24,8 +24,8 @@ pub struct StandbyStatus {
     /// The time of the newest recovery point. It is 0 until the first copy is complete.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// When the data last changed: the time of the earliest recovery point that has the same data as the
-    /// newest one.
+    /// When the data last changed. This is the time of the earliest recovery point whose data equals that of
+    /// the newest recovery point.
     #[prost(int64, tag = "2")]
     pub changed_at: i64,
     /// The time of the oldest recovery point in the history.

@@ -66,8 +66,8 @@ impl Replicator {
     /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
     /// inner result is an error.
     ///
-    /// Reads the recently written data. If there is a lot of it and the file system supports reflinks, takes
-    /// a reflink snapshot instead.
+    /// This normally reads the recently written data. If there is a lot of it and the file system supports
+    /// reflinks, this takes a reflink snapshot instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         let capture = |all: &mut SessionGroup, conn: &Connection| {
             conn.cork();

@@ -110,8 +110,8 @@ pub fn handle_message(
     Ok(())
 }
 
-/// Sends the names and hashes of one directory to the source. The hashes are computed from the files
-/// themselves, so the source also repairs any damage.
+/// Sends the names and hashes of one directory to the source. The hashes are computed from the files on disk,
+/// so the source sees damaged blocks as changed and sends them again.
 fn send_listing(index: &Index, dir: usize, files: &RootDir, conn: &Connection) -> Result<(), Error> {
     let mut numbers = BTreeMap::new();
     let mut contents = Vec::new();

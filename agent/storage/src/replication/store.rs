@@ -184,8 +184,8 @@ impl<'a> Store<'a> {
         };
         redo.append(id, change)?;
         self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_CHANGE_BYTES));
-        // Base the journal's size limit on the new size of the data if that is larger, because all appended
-        // data goes into the journal.
+        // All appended data goes into the journal. So base the journal's size limit on the larger of the old
+        // and the new data size.
         let size = self.bytes.max(self.head.status.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
@@ -303,7 +303,7 @@ impl<'a> Store<'a> {
     /// Ends a session. A partially received first copy is kept, so the next session does not have to send it
     /// again.
     pub fn close(self) -> Result<(), Error> {
-        // A commit that has failed may still have replaced the head.
+        // Read the head from disk, because a failed commit may still have replaced it.
         if self.layout.head()?.is_complete() {
             return remove(&self.layout.numbered("redo", self.layout.head()?.number + 1));
         }

@@ -1,5 +1,6 @@
 //! Finds the part of a directory that has changed since the last pass. The programs that use the directory
-//! are stopped or frozen meanwhile, so an unchanged file must cost no more than a check of its timestamps.
+//! are stopped or frozen meanwhile, so the scan must be fast: for an unchanged file, it only checks the
+//! timestamps.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -73,7 +74,7 @@ fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTre
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
         is_changed[*number] = true;
     }
-    // Renaming a directory gives a hard link a new name, but leaves its time stamps alone.
+    // Renaming a directory changes the path of a hard link inside it, but not the link's timestamps.
     let linked = tree.values().filter(|entry| entry.is_hard_linked());
     let linked: HashSet<_> = linked.map(|entry| Some(entry.stamp.inode)).collect();
     let mut paths = BTreeSet::from([Vec::new()]);
@@ -88,9 +89,9 @@ fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTre
     paths
 }
 
-/// Returns a time that separates the ctimes of all earlier writes from those of all later ones. File systems
-/// use the coarse clock, so this waits up to 10 ms for its next tick. Returns `None` if the clock was set
-/// back.
+/// Returns a time that separates the ctimes of earlier writes from the ctimes of later writes. File systems
+/// use the kernel's coarse clock, so this waits up to 10 ms for that clock's next tick. Returns `None` if the
+/// clock was set back.
 pub fn barrier() -> Option<Time> {
     let now = clock_gettime(ClockId::CLOCK_REALTIME).ok()?;
     for _ in 0..20 {

@@ -185,8 +185,8 @@ impl Session {
 
     fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
-        // A second scan detects writes after the first one. Only a pass in `Mode::Frozen` may skip it. The
-        // last pass of a move needs it, because such writes would be lost.
+        // A second scan detects writes that happen after the first scan. Only a pass in `Mode::Frozen` may
+        // skip the second scan. In the last pass of a move, such writes would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =
@@ -198,8 +198,8 @@ impl Session {
             conn,
             progress: &self.progress,
             is_last: true,
-            // No write is missed: the kernel's trace has those before the scan, and a later write changes the
-            // file's timestamp.
+            // No write is missed. The kernel's trace covers the writes before the scan, and any later write
+            // changes the file's timestamp.
             changes: &self.tracking.changes(dir),
         };
         let may_snapshot = mode == Mode::Frozen && dir.has_reliable_stamps();

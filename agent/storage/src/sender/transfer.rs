@@ -30,8 +30,8 @@ const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
 /// The max number of reflink snapshots, because each one is an open file.
 const MAX_SNAPSHOTS: usize = 256;
 
-/// How long passes may read only the traced parts of a file before one reads it completely again. The full
-/// read repairs anything that the kernel's trace has missed.
+/// How often a traced file is read completely. In between, passes read only the parts that the kernel's trace
+/// reports. The full read repairs anything that the trace has missed.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
 /// A file that has grown by more spans than this is read completely, which skips holes faster.
 const MAX_NEW_SPANS: u64 = 1 << 16;
@@ -146,14 +146,14 @@ impl Transfer<'_> {
         let size = entry.stamp.size;
         let watched = self.changes.get(&inode.number);
         let was_tracked = file.tracked == Some(inode);
-        // A last pass cannot start relying on the trace, because it does not sync. Pages that were dirty
-        // before the watch began stay dirty, and the kernel would not report writes to them.
+        // Do not start relying on the trace in a last pass, because a last pass does not sync. Pages that
+        // were dirty before the watch began stay dirty, and the kernel would not report writes to them.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
-        // Distrust the timestamps of a file with traced writes: a long write can continue after it has set
-        // them.
+        // Do not trust the timestamps of a file with traced writes. A long write can continue after it has
+        // updated the timestamps.
         if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
             file.synced_stamp = None;
         }

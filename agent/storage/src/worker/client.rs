@@ -84,7 +84,7 @@ impl Launcher {
             .await
     }
 
-    /// See [`crate::replication::restore_recovery_point`].
+    /// See [`crate::replication::unpack`].
     pub async fn unpack(
         self,
         location: PathBuf,

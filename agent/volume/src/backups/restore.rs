@@ -69,7 +69,8 @@ async fn restore(
                     retained.join(", ")
                 ));
             }
-            // If the marker files cannot be read, assume that the swap has begun.
+            // Give up only if the swap has certainly not begun. If the marker files cannot be read, assume
+            // that it has.
             Err(error) if !(error.is_transient && is_fetched) && steps.has_begun_swap() == Ok(false) => {
                 return Err(error);
             }
@@ -83,8 +84,8 @@ async fn restore(
     }
 }
 
-/// The path of the file that shows that the swap has begun. It is created in the first volume's work
-/// directory just before the first rename.
+/// The path of the marker file that records the start of the swap. The file is created in the first volume's
+/// work directory just before the first rename.
 fn swap_marker(paths: &VolumePaths) -> PathBuf {
     paths.work.join("swapping")
 }

@@ -139,8 +139,8 @@ where
     }
 }
 
-/// Builds the test container's config: that of the task's container, without its labels, networks, ports,
-/// devices and added capabilities.
+/// Builds the test container's config. It copies the config of the task's container, without the labels,
+/// networks, ports, devices and added capabilities.
 fn test_container_body(
     task: ContainerInspectResponse,
     dirs: &[VolumeDir],
@@ -191,9 +191,12 @@ fn test_container_body(
     })
 }
 
-/// Maps a mount of the task to a mount of the test container. Host files, such as secrets, and directories
-/// that the task only reads are mounted read-only. Sockets and devices are omitted. Everything else is a copy
-/// from the backup, or empty.
+/// Maps a mount of the task to a mount of the test container:
+///
+/// - A volume in the backup is replaced by its fetched copy.
+/// - Host files (such as secrets) and read-only host directories are mounted read-only.
+/// - Sockets and devices are omitted.
+/// - Any other mount is empty.
 fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeError> {
     let source = mount.source.clone().unwrap_or_default();
     let empty = Mount {

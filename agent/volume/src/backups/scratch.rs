@@ -102,8 +102,8 @@ impl Scratch {
         })
         .on_file("write", &self.manifest)?;
         let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
-            // `fs::create_dir_all` gives the parents the default mode. `disk::create_dir_all` creates
-            // directories that only root may enter.
+            // Use `fs::create_dir_all` for the parents, so that they get the default mode.
+            // `disk::create_dir_all` would make them accessible only to root.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -124,8 +124,8 @@ impl Scratch {
     }
 
     pub async fn clear(&self) -> Result<(), VolumeError> {
-        // Avoid needless writes: a disk that rejects them must not block a task whose data is already in
-        // place.
+        // Avoid needless writes. If the disk rejects writes, a task whose data is already in place must still
+        // be able to start.
         if !self.has_manifest()? {
             return Ok(());
         }

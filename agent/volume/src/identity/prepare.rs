@@ -2,9 +2,9 @@
 //! before it creates the task's container, and again before it starts it. Also decides when a task must wait
 //! for a restore.
 //!
-//! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step,
-//! because its task is gone or the agent stops. The marker is written last, so the next attempt starts over.
-//! [`Preparer::sweep`] removes partial downloads.
+//! Nothing is deleted. If a volume holds unexpected data, that data is retained under another name. The work
+//! may be cancelled at any step, when the task is removed or the agent stops. The marker is written last, so
+//! the next attempt starts over. [`Preparer::sweep`] removes partial downloads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -56,8 +56,8 @@ impl Drop for NotifyOnDrop<'_> {
 }
 
 /// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a
-/// restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish
-/// instead of stopping them, so waiting would deadlock.
+/// restore begins to swap its data. Tasks of job services never wait. The swap waits for those tasks to
+/// finish instead of stopping them, so they would deadlock with it.
 pub fn blocking_restore(assignments: &Assignments, task_id: &TaskId) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &assignments
@@ -194,7 +194,8 @@ impl Preparer {
                 if let Some((_, error)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
                     return Err(error.clone());
                 }
-                // A failed attempt to open the repository costs nothing, so it is retried without the delay.
+                // Open the repository before the download. A failure at this point costs nothing, so it is
+                // retried without `RETRY_DELAY`.
                 let explain = |error: VolumeError| {
                     VolumeError::permanent(format!(
                         "cannot restore volume {name} from its backup: {}. 'skep volume choose {}' offers other data",

@@ -49,7 +49,7 @@ pub struct WatchdogState {
     pub freezer_files: BTreeMap<String, Vec<PathBuf>>,
     /// The freezer files of the cgroups that the watchdog has frozen.
     pub frozen: BTreeSet<PathBuf>,
-    /// The leases that are running out, or have run out.
+    /// The leases that have expired, or are about to expire.
     pub expiring: Epochs,
 }
 

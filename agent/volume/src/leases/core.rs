@@ -1,5 +1,5 @@
-//! The rules of a lease for both sides. Times are durations since any fixed moment, by each node's own clock.
-//! The clocks need not agree, but their speeds must differ by less than 1 %.
+//! The lease rules for the holder and for the witnesses. Each node measures time with its own clock, from an
+//! arbitrary starting point. The clocks need not agree, but their rates must differ by less than 1 %.
 
 pub mod lease_holder;
 pub mod message;

@@ -27,8 +27,8 @@ use host::{Host, System};
 /// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after
 /// about this time.
 const TICK_INTERVAL: Duration = Duration::from_millis(400);
-/// How often the Engine is polled for the containers while renewals succeed. When they fail, it is polled at
-/// each tick.
+/// How often the Engine is polled for the containers while renewals succeed. While renewals fail, the Engine
+/// is polled at each tick.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Watchdog<'a, H> {

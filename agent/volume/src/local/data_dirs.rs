@@ -1,6 +1,6 @@
 //! Finds a volume's data on this node, and changes it for a move: installs a copy, retains old data, and
-//! rolls that back. The data of a Docker volume is retained in another Docker volume, and that of a directory
-//! in a sibling directory.
+//! rolls back. A Docker volume's old data is retained in another Docker volume. A directory's old data is
+//! retained in a sibling directory.
 //!
 //! A crash may interrupt any function at any point, so all are idempotent. The only data that is ever deleted
 //! is a copy that was never installed.
@@ -232,8 +232,8 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &assignment.id, number);
         in_place(|| {
-            // `fs::create_dir_all` gives the parents the default mode. `disk::create_dir_all` creates
-            // directories that only root may enter.
+            // Use `fs::create_dir_all` for the parents, so that they get the default mode.
+            // `disk::create_dir_all` would make them accessible only to root.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -373,8 +373,8 @@ impl Store {
         }
     }
 
-    /// Removes a Docker volume if it is empty and unused. Containers of old tasks may still refer to it. They
-    /// are not removed for this, because they hold the logs.
+    /// Removes a Docker volume if it is empty and unused. Containers of old tasks may still refer to the
+    /// volume. Those containers are never removed to free the volume, because they hold the logs.
     async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
         let Some(found) = self.find(volume).await?.filter(|_| !is_dir(volume)) else {
             return Ok(());

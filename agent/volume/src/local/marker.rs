@@ -1,8 +1,8 @@
 //! Reads and writes markers. A marker is a file beside a volume's data that records the volume's id and
 //! generation. Every function here blocks.
 //!
-//! The marker of a Docker volume is beside `_data`, so Docker removes both together. The marker of a host
-//! directory that a service label declares as a volume (a *labelled directory*) is in its parent.
+//! The marker of a Docker volume is beside `_data`, so Docker removes both together. A *labelled directory*
+//! is a host directory that a service label declares as a volume. Its marker is in its parent directory.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -18,8 +18,8 @@ use skep_model::VolumeMarker;
 use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
-/// The name of the directory, in Docker's data root, that lists the host directories that have a marker. It
-/// stays when the node leaves its swarm.
+/// The name of a directory in Docker's data root. It lists the host directories that have a marker, and is
+/// kept when the node leaves its swarm.
 const DIR_INDEX: &str = "skep-folders";
 const MAX_MARKER_SIZE: u64 = 16 << 10;
 
@@ -96,8 +96,8 @@ pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     volumes.sort();
     let readable = volumes.iter().filter_map(|(name, live)| {
         let log = |error: &FileError| tracing::debug!(volume = name, error = %chain(error), "cannot read a volume's marker");
-        // The marker is read first, because the directory of an external volume may hang on a dead NFS
-        // server.
+        // Read the marker before accessing the data directory, because the directory of an external volume
+        // may hang on a dead NFS server.
         read(name, live).inspect_err(log).ok()?.filter(|_| live.is_dir())
     });
     Ok(readable.collect())

@@ -66,12 +66,12 @@ impl VolumePaths {
         self.work.join("data")
     }
 
-    /// The path of the file that shows that all volumes of the move have been received.
+    /// The path of the marker file that is written once all volumes of the move have been received.
     pub fn complete_marker(&self) -> PathBuf {
         self.work.join("complete")
     }
 
-    /// The path of the file that shows that the move has created the Docker volume.
+    /// The path of the marker file that is written if the move has created the Docker volume.
     pub fn created_marker(&self) -> PathBuf {
         self.work.join("created")
     }

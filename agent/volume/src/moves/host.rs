@@ -96,8 +96,8 @@ impl Source for Host {
                 &mut session_progress.is_relayed,
             )
             .await?;
-            // Detect a file system that both nodes share: this node would then see the work directory that
-            // the target has created by now. A rename here would take away the target's data.
+            // The target has created its work directory by now. If this node sees that directory, both nodes
+            // share the file system, and a rename here would remove the target's data.
             let paths = VolumePaths::new(found.live, &assignment.id, number);
             if in_place(|| exists(&paths.work))? {
                 return Err(VolumeError::permanent(format!(

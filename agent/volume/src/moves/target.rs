@@ -71,7 +71,8 @@ async fn receive_and_install(
             receive_all(host, connections, volumes.len()).await?;
         }
     }
-    // Wait for the `Sending` phase, because the source may learn of it, and finish, before the target does.
+    // Wait for the `Sending` phase. The source may see that phase and finish before the target receives the
+    // updated assignment.
     until(assignment, |assignment| assignment.phase() == MovePhase::Sending).await;
     with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);

@@ -59,7 +59,7 @@ pub struct ReplicationRow {
     pub is_relayed: bool,
     /// The delay before an automatic failover, in seconds. `None` until the source node enforces its lease.
     pub failover_s: Option<i64>,
-    /// Why there is no standby, or why it does not advance.
+    /// Why there is no standby, or why the standby gets no new recovery points.
     pub trouble: Option<String>,
 }
 

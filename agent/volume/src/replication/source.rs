@@ -108,7 +108,8 @@ async fn run_session(
                 ..ReplicationStatus::default()
             },
         );
-        // At least a fifth of the time is left for other work, however long a round takes.
+        // Pause for at least a quarter of the round's duration, which leaves a fifth of the total time for
+        // other work.
         let earliest = Instant::now() + began.elapsed() / 4;
         loop {
             let interval = assignment.borrow().interval;

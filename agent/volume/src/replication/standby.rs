@@ -78,7 +78,7 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
             () = until(assignment, |assignment| assignment.is_paused), if session.is_some() => session = None,
             Some(ended) = OptionFuture::from(session.as_mut()) => {
                 session = None;
-                // The source reports a broken connection itself.
+                // Report only permanent errors. The source already reports a broken connection.
                 ended.err().filter(|error| !error.is_transient).map(&report);
             }
             else => return,
@@ -98,8 +98,8 @@ async fn serve(
     let (location, options) = standby_store.prepare(&handshake, before, generation).await?;
     let stream = connection.accept().await?;
     match handshake.recovery_point {
-        // Mark the error as transient, so that it is not reported. The source receives it, and the standby
-        // itself is fine.
+        // Mark the error as transient, so that this node does not report it. The source receives the error,
+        // and the standby itself is fine.
         Some(at) => TRANSFER
             .send_back(stream, location, number, at, options)
             .await
@@ -121,7 +121,7 @@ async fn serve(
     }
 }
 
-/// Publishes the standby's status. An error stays in it until the standby advances again.
+/// Publishes the standby's status. An error stays in the status until the standby makes progress again.
 async fn publish_status(
     mut state: watch::Receiver<StandbyStatus>,
     port: u16,

@@ -169,8 +169,9 @@ fn write_generation(dir: &Path, generation: u64) -> Result<(), FileError> {
     disk::replace(&path, generation.to_string().as_bytes()).on_file("write", &path)
 }
 
-/// Whether an unassigned standby may be removed. Managers that were restored from a backup have another
-/// generation. They may have forgotten the last standby of a dead node, so such a standby is kept.
+/// Whether an unassigned standby may be removed. A standby from another generation is kept. The generation
+/// changes when the managers are restored from a backup, and they may then have forgotten the last standby of
+/// a dead node.
 fn is_abandoned(dir: &Path, generation: u64) -> bool {
     // The modification time of `copy/` shows the last replication round, because each round replaces a file
     // in it.

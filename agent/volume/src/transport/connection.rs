@@ -64,8 +64,8 @@ pub struct VolumeDescriptor {
     pub marker: skep_model::VolumeMarker,
 }
 
-/// Connects to the target. If `is_relayed` is set, skips the direct attempt. Sets it if the connection goes
-/// through a manager.
+/// Connects to the target. Skips the direct attempt if `is_relayed` is true on entry. Sets `is_relayed` if
+/// the connection goes through a manager.
 pub async fn dial(
     context: &NodeContext,
     peer: &MovePeer,

@@ -23,8 +23,8 @@ use crate::context::NodeContext;
 
 /// The preferred TCP port. If it is in use, the kernel chooses another.
 const PORT: u16 = 7947;
-/// The maximum number of concurrent handshakes on direct connections. If unauthenticated peers exhaust it,
-/// sources fall back to a relay through a manager.
+/// The maximum number of concurrent handshakes on direct connections. If unauthenticated peers use up this
+/// limit, sources fall back to a relay through a manager.
 const MAX_HANDSHAKES: usize = 64;
 
 /// The index of the handshake's volume in its move or replication, and the connection.

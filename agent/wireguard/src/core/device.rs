@@ -44,7 +44,8 @@ pub struct DeviceStatus {
     pub handshakes: BTreeMap<Bytes, u64>,
 }
 
-/// The changes to apply to a device. Unchanged peers are left out, because they would lose their session.
+/// The changes to apply to a device. Unchanged peers are left out, because rewriting a peer would end its
+/// session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
     pub private_key: Option<PrivateKey>,

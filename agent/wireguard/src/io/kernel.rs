@@ -54,8 +54,8 @@ pub fn get(name: &str) -> io::Result<DeviceStatus> {
 }
 
 /// Applies a change to the device. If the device is removed during the call, the crate wireguard-control
-/// recreates it. This function then removes the new device, because it would send its packets from the
-/// caller's network namespace.
+/// recreates it. This function then removes the new device, because that device would send its packets from
+/// the caller's network namespace.
 ///
 /// # Errors
 /// Fails like [`get`], or if the kernel rejects the change.

@@ -20,9 +20,9 @@ pub struct Limits {
     pub max_total: usize,
     /// The maximum number of entries per client.
     pub max_per_client: usize,
-    /// How long a new entry is protected. During this time, it is evicted only for a client that has fewer
-    /// entries; other newcomers are rejected instead. Otherwise a client that sends queries too fast would
-    /// evict its own queries before they are answered.
+    /// How long a new entry is protected from eviction. During this time, only a client with fewer entries
+    /// can evict it; the new entries of other clients are rejected. Without this protection, a client that
+    /// sends queries too fast would evict its own queries before they are answered.
     pub grace: Duration,
 }
 
@@ -61,8 +61,8 @@ impl<T> Table<T> {
         self.limits = limits;
     }
 
-    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted for it. If the new
-    /// entry is rejected, its own handle is returned. `now` is the time since any fixed instant.
+    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted to make room. If the
+    /// new entry is rejected, returns `handle` itself. `now` is the time since any fixed instant.
     pub fn insert(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
         self.last_id += 1;
         let entry = Entry {

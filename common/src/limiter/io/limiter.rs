@@ -17,7 +17,7 @@ pub struct FairLimiter {
     created_at: Instant,
 }
 
-/// A permit for one connection or query. Dropping it releases it.
+/// A permit for one connection or query. It is released on drop.
 #[derive(Debug)]
 pub struct FairPermit {
     limiter: FairLimiter,

@@ -1,7 +1,7 @@
 //! Keeps a standalone container's default route and published ports on its node-local network, as in Swarm.
-//! Docker puts both on the first network, sorted by name, that has a gateway. So the container's overlay
-//! endpoints must have no gateway, which this file requests with a driver option. Docker stores the option
-//! with the container, and passes it to Skep's driver at every start.
+//! Docker sorts the container's networks by name, and uses the first one with a gateway for both. This module
+//! therefore sets a driver option that gives the overlay endpoints no gateway. Docker stores the option with
+//! the container, and passes it to Skep's driver at every start.
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};

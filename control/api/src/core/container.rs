@@ -218,8 +218,8 @@ pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
     }
 }
 
-/// Removes and returns all endpoints of a create body except that of `NetworkMode`. Engines below API 1.44
-/// accept only one.
+/// Removes the endpoints from a create body and returns them. Only the endpoint of `NetworkMode` stays,
+/// because Engines below API 1.44 accept a single endpoint.
 pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Value)> {
     let given = body.pointer("/NetworkingConfig/EndpointsConfig");
     if given

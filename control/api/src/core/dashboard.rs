@@ -57,7 +57,8 @@ pub struct RuntimeStatus {
     pub active_nodes: BTreeMap<String, String>,
 }
 
-/// Builds a snapshot. `before` is the previous input and snapshot, whose unchanged objects are reused.
+/// Builds a snapshot. `before` holds the previous input and snapshot, so that unchanged objects can be
+/// reused.
 pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Snapshot)>) -> Snapshot {
     let state = &*input.state;
     let old = before.map(|(input, _)| &*input.state);

@@ -122,8 +122,8 @@ pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Whether to count this report of a flow. A packet between two nodes is reported by both, so only the source
-/// node's report counts. For a packet from outside the swarm, the destination node's report counts.
+/// Whether to count this report of a flow. Both nodes report a packet that travels between them, so only the
+/// source node's report counts. For a packet from outside the swarm, the destination node's report counts.
 fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let counting_node = ends.find(|node| !node.is_empty());

@@ -17,8 +17,8 @@ pub const MULTIPLE_ENDPOINTS: ApiVersion = UNIQUE_NETWORK_NAMES;
 pub const PRUNE_KEEPS_NAMED_VOLUMES: ApiVersion = ApiVersion::v1(42);
 
 /// Container options that an older Engine silently ignores. Each entry has the option's JSON path in a create
-/// body, the first minor API version that supports it, and a description. A client that knew the Engine's
-/// real version would reject these options itself.
+/// body, the first minor API version that supports it, and a description. Clients normally reject these
+/// options themselves, but they do not see the Engine's real version.
 const VERSIONED_OPTIONS: [(&str, u32, &str); 2] = [
     ("/HostConfig/Annotations", 43, "an annotation"),
     (
@@ -50,7 +50,8 @@ fn too_old(what: &str, since: ApiVersion, engine: ApiVersion) -> Option<String> 
     (engine < since).then(text)
 }
 
-/// Whether the client expects a behavior introduced in version `since` that the Engine lacks.
+/// Whether the client expects a behavior that was added in API version `since`, but the Engine is older than
+/// that.
 pub fn needs_emulation(client: Option<ApiVersion>, engine: ApiVersion, since: ApiVersion) -> bool {
     client.is_none_or(|client| client >= since) && engine < since
 }

@@ -1,13 +1,14 @@
 //! Identifies a local image by the digest of its configuration.
 //!
-//! An image's id cannot serve: it differs between Docker's two image stores, and BuildKit changes it with every
-//! build. The digest covers the platform, the digests of the layers, and the settings that containers inherit.
+//! The image id is not suitable: it differs between Docker's two image stores, and BuildKit changes it with
+//! every build. The digest covers the platform, the digests of the layers, and the settings that containers
+//! inherit.
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value, json};
 
-/// The settings that every Engine reports in the same way. `ExposedPorts`, `Volumes` and `Healthcheck` need
-/// more work.
+/// The settings that every Engine reports in the same way. `ExposedPorts`, `Volumes` and `Healthcheck` are
+/// normalized separately.
 const SETTINGS: [&str; 8] = [
     "Cmd",
     "Entrypoint",
@@ -72,8 +73,9 @@ impl ImageConfig {
         hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Returns the configuration file to load. Three harmless fields come unverified from the `original`
-    /// file, because they change with every build or because old Engines do not report them.
+    /// Returns the configuration file for `docker load`. Three harmless fields are copied from `original`
+    /// without verification. The digest does not cover them, because they change with every build or old
+    /// Engines do not report them.
     pub fn into_file(self, original: &Value) -> Value {
         let mut file = self.0;
         for (key, value) in select(original, &["created", "variant"]) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The latest version of a value, and the event that led to it from the previous version. Most readers need
-/// exactly that event, so it is encoded once and shared.
+/// The latest version of a value, and the event that describes the change from the previous version. Most
+/// readers need exactly that event, so it is encoded once and shared.
 pub struct Latest<T> {
     pub current: Arc<T>,
     previous: Option<(Arc<T>, Bytes)>,

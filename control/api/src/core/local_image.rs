@@ -1,4 +1,5 @@
-//! Decides whether a request resolves its image's tag on this manager, and which image the service then gets.
+//! Decides whether a service gets a local image, which is an image that is in no registry. Also chooses
+//! between this manager's build and the image that the service already has.
 
 use serde_json::Value;
 use skep_model::{LocalImage, NodeId, Service, ServiceSpec, Timestamp};
@@ -11,11 +12,11 @@ use super::image_config::ImageConfig;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Registry,
-    /// The service keeps its image, even if the tag has moved.
+    /// The service keeps its image, even if the tag now points to another image.
     Unchanged,
-    /// This manager, if it has built the image and no registry has the tag.
+    /// Use this manager's image if it was built here and no registry has the tag. Otherwise use the registry.
     Detect,
-    /// This manager.
+    /// Always use this manager's image.
     Local,
 }
 
@@ -38,7 +39,7 @@ pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a 
 }
 
 /// Whether the service already pulls the tag that `spec` names. Ignores the stored digest, because the Docker
-/// CLI adds none while the registry fails.
+/// CLI omits the digest when the registry is unavailable.
 pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
     old.is_some_and(|old| {
         let container = &old.spec.task.container;
@@ -47,10 +48,10 @@ pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
     })
 }
 
-/// Chooses the source.
+/// Decides where the image of `spec` comes from.
 ///
 /// # Errors
-/// The label requests a local image, but the name is not a tag.
+/// Fails if the label requests a local image, but the image name is not a tag.
 pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, String> {
     let name = &spec.task.container.image;
     let label = labels::flag(&spec.labels, LABEL);
@@ -71,8 +72,11 @@ pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Resu
     }
 }
 
-/// `--image` with the same tag is not visible in a request, so an [`Origin::Update`] that changes nothing counts
-/// as one. Any other edit, except `--force`, must not deploy a build that was not requested.
+/// Whether the service keeps its current image, although the tag may point to a newer build.
+///
+/// A request does not show whether the user passed `--image` with the same tag. So an [`Origin::Update`] that
+/// changes nothing is treated as a request for the new build, and so is `--force`. Other edits must not
+/// deploy a new build as a side effect.
 fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let [new, stored] = [spec, &old.spec].map(|spec| {
         let mut spec = spec.clone();
@@ -99,9 +103,9 @@ fn names_registry(name: &str) -> bool {
         .is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost")
 }
 
-/// Whether an inspected image may have been built on this node. False for a loaded image, which users load on
-/// every node. The containerd store describes pulled and built images alike, so only the registry can tell them
-/// apart.
+/// Whether an inspected image may have been built on this node. Returns false for an image from
+/// `docker load`, because users load those on every node. In the containerd store, pulled and built images
+/// look the same, so only a registry lookup can tell them apart.
 pub fn may_be_built(image: &Value) -> bool {
     match image["Descriptor"].as_object() {
         Some(_) => image["Descriptor"]["annotations"]["io.containerd.image.name"].is_null(),
@@ -116,8 +120,9 @@ fn tagged_at(image: &Value) -> Option<Timestamp> {
         .filter(|at| *at != 0)
 }
 
-/// Chooses between the `inspected` image of the manager `node_id`, and the `previous` image of the same tag.
-/// An old build on one manager never replaces a newer build of another manager.
+/// Chooses between two images with the same tag: `inspected`, which is on the manager `node_id`, and the
+/// service's `previous` image. An older build on one manager never replaces a newer build from another
+/// manager.
 pub fn choose(tag: &str, inspected: &Value, node_id: &NodeId, previous: Option<&LocalImage>) -> LocalImage {
     let found = LocalImage {
         reference: reference(tag, &ImageConfig::from_inspect(inspected).digest()),

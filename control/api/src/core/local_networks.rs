@@ -84,7 +84,8 @@ impl LocalNetworks {
         if let Some(mode) = container.pointer_mut("/HostConfig/NetworkMode")
             && let Some(swarm_id) = mode.as_str().and_then(|mode| self.swarm_id(mode))
         {
-            // Show the name: users write it, and Docker shows it for Swarm networks.
+            // Show the network's name, because users specify it by name, and Docker shows the name for Swarm
+            // networks.
             let name = self
                 .overlays
                 .get(swarm_id)
@@ -106,8 +107,8 @@ impl LocalNetworks {
         }
     }
 
-    /// Rewrites an Engine event. Returns false if clients must not see it, as for the creation or removal of
-    /// a local network.
+    /// Rewrites an Engine event. Returns false if the event must be hidden from clients, for example the
+    /// creation or removal of a local network.
     pub fn rewrite_event(&self, event: &mut Value) -> bool {
         if event["Type"] != "network" {
             return true;

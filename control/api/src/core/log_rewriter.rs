@@ -20,8 +20,8 @@ pub const SYSTEM_ERROR: u8 = 3;
 const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of a buffered incomplete line. Without a limit, a worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// How far log timestamps may be out of order, in nanoseconds, because stdout and stderr race. A larger
-/// backward step means that the clock was set back.
+/// The max amount by which log timestamps can be out of order, in nanoseconds. Reordering happens because
+/// stdout and stderr race. A larger backward step means that the clock was set back.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -37,8 +37,8 @@ pub fn details(task: &Task) -> Vec<String> {
 #[derive(Clone, Debug)]
 pub struct LogFormat {
     /// The `key=value` pairs that identify the task (`--details`), or empty if the client did not request
-    /// them. If not empty, each line from the Engine starts with the Engine's own details, which may be
-    /// empty.
+    /// them. If details were requested, each line from the Engine starts with the Engine's own (possibly
+    /// empty) details.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,
@@ -77,7 +77,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Advances the cursor, and returns whether the line with this timestamp was not read before.
+    /// Advances the cursor to a line with the timestamp `at`. Returns false if the line was already read.
     fn is_new(&mut self, at: Option<Timestamp>) -> bool {
         let is_far_back = self
             .at

@@ -32,7 +32,8 @@ pub struct ProposedMove {
     pub free_after: u64,
     /// The services that have to stop.
     pub stopping: Vec<String>,
-    /// The volumes that already have data on the target. The move keeps that old data in a separate volume.
+    /// The volumes that already have data on the target. The move preserves that existing data in a separate
+    /// volume.
     pub replaced: Vec<String>,
 }
 
@@ -246,7 +247,7 @@ fn space_after(
     Ok(after)
 }
 
-/// A volume that holds the old data that a move has kept.
+/// A volume in which a move has preserved old data.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RetainedVolume {
     pub name: String,

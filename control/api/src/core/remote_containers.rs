@@ -9,9 +9,8 @@ use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
 
-/// The length of the container ids that `docker ps` shows. Shorter hex strings, such as `cafe`, are not
-/// treated as ids. Such a string could be the name of a local container, for example in a script that runs on
-/// every host.
+/// The length of the container ids that `docker ps` shows. A shorter hex string, such as `cafe`, is not
+/// treated as an id. It could be a container name that a script uses on every host.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;

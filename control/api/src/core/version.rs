@@ -7,7 +7,8 @@ use std::fmt;
 pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
 /// The newest API version whose request and response formats Skep knows.
 pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
-/// The lowest version to advertise. The docker CLI 29.0 to 29.2 rejects servers that advertise less.
+/// The lowest version to advertise. Versions 29.0 to 29.2 of the docker CLI reject servers that advertise a
+/// lower one.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
 
 /// An API version of the form `major.minor`.

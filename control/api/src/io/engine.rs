@@ -1,5 +1,5 @@
 //! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of
-//! this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The
+//! this node did not respond") and the size limit for responses. Rereads the Engine's version regularly. The
 //! agent's own calls are in `agent/docker/src/engine.rs`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool. With a new
@@ -28,9 +28,9 @@ use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for requests that Skep itself makes while it serves a client. It is long, because a busy
-/// Engine may be very slow and its direct clients would wait too. In practice, it ends only requests whose
-/// clients have left. Proxied requests have no timeout.
+/// The timeout for requests that Skep itself makes while it serves a client. The timeout is long, because a
+/// busy Engine can be very slow, and a client that used the Engine directly would wait too. In practice, it
+/// expires only after the client has disconnected. Proxied requests have no timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);
@@ -217,8 +217,8 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
     read_at_most(body, path, MAX_RESPONSE_SIZE).await
 }
 
-/// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is
-/// parsed.
+/// The max size of another node's response. Workers are not trusted, and parsed JSON takes many times more
+/// memory than its text.
 pub const MAX_NODE_RESPONSE: usize = 4 << 20;
 
 /// Reads a full response from another node.

@@ -1,9 +1,9 @@
 //! Verifies an image archive (`docker save`) from another node, and rewrites it for `docker load`.
 //!
-//! The other node is not trusted, so the Engine gets none of its file names, tags or manifests. The new archive
-//! has the layers under numbered names, and ends with a configuration and a manifest that are written here. The
-//! Engine loads nothing without that manifest, and checks each layer against the configuration. Both image
-//! stores read this format.
+//! The other node is not trusted, so its file names, tags and manifests never reach the Engine. The new
+//! archive stores the layers under numeric names, and ends with a configuration and a manifest that this
+//! module generates. The Engine loads nothing without that manifest, and checks each layer against the
+//! configuration. Both image stores read this format.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -24,7 +24,7 @@ const MAX_ENTRIES: usize = 4096;
 #[derive(Default)]
 struct Contents {
     json: BTreeMap<PathBuf, Vec<u8>>,
-    /// The names of the other files in the new archive.
+    /// Maps the path of each non-JSON file to its name in the new archive.
     layers: BTreeMap<PathBuf, String>,
     /// Old Engines store a repeated layer as a symbolic link.
     links: BTreeMap<PathBuf, PathBuf>,
@@ -33,11 +33,11 @@ struct Contents {
 /// Copies the image `reference` from `input` to `output`, without holding a layer in memory.
 ///
 /// # Errors
-/// Fails if the archive is damaged or has another image. The output then has no manifest.
+/// Fails if the archive is damaged or contains a different image. The output then has no manifest.
 pub fn rewrite(mut input: impl Read, output: impl Write, reference: &str) -> io::Result<()> {
     let mut builder = Builder::new(output);
     let contents = copy_layers(&mut input, &mut builder)?;
-    // The sender would see an error if the connection closed before the end of its padding.
+    // Drain the archive's trailing padding. The sender would get an error if the connection closed early.
     io::copy(&mut input, &mut io::sink())?;
     let manifest = contents.parse(Path::new(MANIFEST))?;
     let image = &manifest[0];
@@ -73,13 +73,14 @@ fn copy_layers(input: impl Read, builder: &mut Builder<impl Write>) -> io::Resul
             }
             EntryType::Regular => {
                 let mut data = BufReader::with_capacity(64 << 10, entry);
-                // An uncompressed layer starts with a file name, so the first byte alone does not decide.
+                // The first byte is only a hint: an uncompressed layer starts with a file name, which may
+                // begin with `{` or `[`.
                 let starts_as_json = matches!(data.fill_buf()?.first(), Some(b'{' | b'['));
                 if starts_as_json && size <= MAX_JSON_SIZE - json_size {
                     json_size += size;
                     let mut bytes = Vec::new();
                     data.read_to_end(&mut bytes)?;
-                    // A tar file ends with zeros, and JSON has none.
+                    // A tar file ends with zero bytes, which JSON never contains.
                     if bytes.last() != Some(&0) {
                         contents.json.insert(path, bytes);
                         continue;

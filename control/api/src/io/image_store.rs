@@ -1,5 +1,5 @@
-//! The local images in this node's Docker Engine: finds, tags, exports, imports and removes them. Sets the
-//! timeouts of a transfer. A *reference* is a [`skep_model::LocalImage::reference`].
+//! Finds, tags, exports, imports and removes the local images in this node's Docker Engine. Sets the timeouts
+//! of a transfer. A *reference* is a [`skep_model::LocalImage::reference`].
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, Read, Write};
@@ -27,8 +27,8 @@ use crate::core::query::encode;
 use crate::daemon::ApiError;
 use crate::response::{Body, BoxError, api_error, channel_body, empty_body, unavailable};
 
-/// How long the sender may be silent. The classic store copies the image to a temporary directory before it
-/// sends the first byte. The keepalives of the connection detect a dead node much sooner.
+/// The idle timeout of a transfer. It is long, because Docker's classic image store copies the image to a
+/// temporary directory before it sends the first byte. Keepalives detect a dead node much sooner.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The max length of another node's error message, which becomes part of a task's status.
@@ -75,7 +75,8 @@ impl ImageStore {
             .await
     }
 
-    /// Returns whether this node has the image. If it has the same content under `tag`, adds the reference.
+    /// Returns whether this node has the image `reference`. If the same content exists under `tag`, tags that
+    /// image as `reference` and returns true.
     pub async fn adopt(&self, reference: &str, tag: &str) -> Result<bool, ApiError> {
         if self.inspect(reference).await?.is_some() {
             return Ok(true);
@@ -91,7 +92,7 @@ impl ImageStore {
         }
     }
 
-    /// Returns false if no image has the id.
+    /// Tags the image `id` as `reference`. Returns false if there is no such image.
     pub(crate) async fn tag(&self, id: &str, reference: &str) -> Result<bool, ApiError> {
         let (name, tag) = reference.split_once(':').unwrap_or_default();
         let path = format!("/images/{id}/tag?repo={}&tag={}", encode(name), encode(tag));
@@ -117,14 +118,16 @@ impl ImageStore {
         Ok(found)
     }
 
-    /// Removes a reference, and the image if it has no other name. Fails with 409 while a container needs it.
+    /// Removes the tag `reference`, and also the image if it has no other tag. Fails with 409 while a
+    /// container uses the image.
     pub async fn remove(&self, reference: &str) -> Result<(), ApiError> {
         self.call(Method::DELETE, &format!("/images/{reference}"), None)
             .await
             .map(drop)
     }
 
-    /// Creates a container that never runs, so that the image counts as used. Returns its id.
+    /// Creates a container that never runs, so that pruning treats the image as in use. Returns the
+    /// container's id.
     pub(crate) async fn hold(&self, reference: &str) -> Result<Option<String>, ApiError> {
         let body =
             json!({"Image": reference, "Entrypoint": ["/none"], "HostConfig": {"NetworkMode": "none"}});
@@ -170,21 +173,22 @@ impl ImageStore {
         with_transfer_timeout(pushed).await
     }
 
-    /// Verifies an archive and loads it. After an error, no image has the reference.
+    /// Verifies an archive and loads it. On an error, no image is tagged as `reference`.
     pub(crate) async fn import(&self, reference: &str, archive: Incoming) -> Result<(), ApiError> {
         let (input, received) = mpsc::channel(QUEUED_CHUNKS);
         let (output, rewritten) = mpsc::channel(QUEUED_CHUNKS);
         let reader = ChannelReader(received, Bytes::new());
         let writer = BufWriter::with_capacity(CHUNK_SIZE, ChannelWriter(output.clone()));
         let name = reference.to_string();
-        // This future keeps the Engine's input open, so that its error comes before the Engine's.
+        // This future holds `output`, which keeps the Engine's input open. A transfer error is therefore
+        // reported before the Engine can fail on the truncated archive.
         let feed = async move {
             let rewriting = blocking(move || rewrite(reader, writer, &name));
             let (received, rewritten) = tokio::join!(receive(archive, input), rewriting);
             received?;
             match rewritten {
                 Err(error) if !output.is_closed() => Err(unavailable(error.to_string())),
-                // If the Engine has stopped reading, its response says why.
+                // If the Engine has stopped reading, its response contains the error.
                 _ => Ok(()),
             }
         };
@@ -201,8 +205,8 @@ impl ImageStore {
             if let Some(error) = message["errorDetail"]["message"].as_str() {
                 return Err(unavailable(error));
             }
-            // The containerd store keeps an image whose layers are wrong or do not fit on the disk, and reports
-            // that only as progress (moby daemon/containerd/image_exporter.go).
+            // The containerd store keeps an image even if its layers are invalid or do not fit on the disk.
+            // It reports the failure only in a progress message (moby daemon/containerd/image_exporter.go).
             if let Some(text) = message["stream"]
                 .as_str()
                 .filter(|text| text.starts_with("Error"))
@@ -294,7 +298,7 @@ where
     }
 }
 
-/// A blocking reader of a channel, with the rest of the current chunk.
+/// A blocking reader for a channel. The second field is the unread part of the current chunk.
 struct ChannelReader(mpsc::Receiver<Bytes>, Bytes);
 
 impl Read for ChannelReader {

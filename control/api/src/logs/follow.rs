@@ -16,7 +16,7 @@ use crate::core::log_rewriter::Rewriter;
 use crate::core::query::Query;
 use crate::events::now;
 
-/// The delay before reopening a log that ended or broke off. It doubles while no lines arrive.
+/// The delay before reopening a log that ended or was interrupted. It doubles while no lines arrive.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Shorter outages are not reported to the client. A restarted agent is back within this time.
@@ -34,8 +34,8 @@ enum Action {
     End,
 }
 
-/// Decides what to do with a task's log. Reading waits until the container has started, because before that
-/// the Engine ends the log at once. The log of an ended task whose node is down is abandoned.
+/// Decides what to do with a task's log. The log is not opened until the container has started, because the
+/// Engine would close the stream at once. If the task has ended and its node is down, the log is abandoned.
 fn next_action(state: &ClusterState, task: &Task) -> Action {
     let has_container = task.status.container.is_some();
     let is_over = has_ended(task);

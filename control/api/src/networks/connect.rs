@@ -60,7 +60,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     if is_attached {
         detach_stopped(api, &target, &container_id).await?;
         if granted.is_err() {
-            // The old attachment may have had the requested address, or the last free one.
+            // The old attachment may have held the requested address, or the network's last available
+            // address.
             granted = containers::attach(api, request, &names).await;
         }
     }
@@ -74,8 +75,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
 }
 
 /// Detaches a stopped container from an overlay before it is reconnected. Otherwise the Engine would keep the
-/// old endpoint settings. Docker replaces them only on Swarm networks, and it sees Skep's overlays as local
-/// networks.
+/// old endpoint settings. Docker replaces these settings only on Swarm networks, and treats Skep's overlays
+/// as local networks.
 async fn detach_stopped(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = known_networks(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");

@@ -18,8 +18,8 @@ use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, json as json_response, not_implemented, rpc_error};
 
-/// The Engine's error message if a network of scope `local` is requested from a driver of global scope. The
-/// Engine returns it before it calls the driver.
+/// The Engine's error message when a request combines the scope `local` with a global-scope driver. The
+/// Engine returns this error before it calls the driver.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
 
 /// Whether the network uses a driver that is not built into the Engine. False for a config-only network,

@@ -28,7 +28,8 @@ pub async fn check(
 ) -> Result<(), ApiError> {
     match segments {
         ["skep", "images", image] if method == "GET" && *image == tunnel.image => Ok(()),
-        // The other end is a worker, and not the manager that relays the connection.
+        // On an image tunnel, the real caller may be a worker; the manager only relays. So allow nothing
+        // else.
         _ if !tunnel.image.is_empty() => Err(forbidden()),
         path if tunnel.container_id.is_empty() => match is_node_request(method, path) {
             true => Ok(()),

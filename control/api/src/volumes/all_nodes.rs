@@ -64,8 +64,8 @@ impl<'a> NodeClient<'a> {
         })
     }
 
-    /// Fetches the node's inventory of all its Docker volumes. It also covers the host directories that its
-    /// tasks use and that a label marks as volumes.
+    /// Fetches the inventory of all Docker volumes on the node. The inventory also covers host directories
+    /// that the node's tasks use, if a label marks them as volumes.
     pub async fn full_inventory(&self, node: &Node, users: &VolumeUsers<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
         names.extend(users.dirs().into_iter().map(str::to_string));

@@ -127,8 +127,8 @@ async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) 
     responses.into_iter().flatten().collect()
 }
 
-/// Finds the volume's node. Prefers the node where tasks use it, then the node to which it last moved, and
-/// then the only node that has it.
+/// Finds the volume's node. Tries, in this order: the node where tasks use the volume, the target of its last
+/// move, and the only node that has it.
 async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
     let state: &'a ClusterState = client.state;
     let nodes = state.nodes.values().map(|node| &**node);

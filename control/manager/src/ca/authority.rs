@@ -139,9 +139,9 @@ impl Authority {
     }
 }
 
-/// Issues a PEM certificate for a node, signed by the current signing root. `since` is the log position of
-/// the state that `node` was read from. `now` is in Unix seconds. During a rotation, the new root's
-/// cross-signed certificate is appended.
+/// Issues a PEM certificate for a node, signed by the current signing root. `since` is the log position at
+/// which `node` was read. `now` is in Unix seconds. During a rotation, the new root's cross-signed
+/// certificate is appended.
 pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,

@@ -41,8 +41,8 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     })
 }
 
-/// Finds the node that the token belongs to, among the nodes that were imported from Docker Swarm and have
-/// yet to join. Each of them has its own token. Returns the node's id and role.
+/// Returns the id and role of the imported node that owns this token. Each node that was imported from Docker
+/// Swarm has its own token until it joins.
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(NodeId, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use crate::Manager;
 
-/// Runs `work` whenever this node's manager leads, and cancels it when that ends. Returns when the
-/// sender of `manager` is dropped.
+/// Runs `work` whenever this node's manager is the leader, and cancels it when leadership is lost. Returns
+/// when the sender of `manager` is dropped.
 pub async fn run_while_leader<W: Future<Output = ()>>(
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
     work: impl Fn(Arc<Manager>) -> W,
@@ -30,8 +30,8 @@ pub async fn run_while_leader<W: Future<Output = ()>>(
     }
 }
 
-/// Starts `work` each time that `flag` is set, and cancels it at the next change. Work that ends by itself
-/// waits for that change. Returns when the sender is dropped.
+/// Starts `work` each time `flag` becomes true, and cancels it when `flag` changes again. If `work` finishes
+/// earlier, it is not restarted before that change. Returns when the sender is dropped.
 async fn while_set<W: Future<Output = ()>>(mut flag: watch::Receiver<bool>, work: impl Fn() -> W) {
     loop {
         let is_set = *flag.borrow_and_update();

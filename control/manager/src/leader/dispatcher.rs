@@ -154,8 +154,8 @@ impl Dispatcher {
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
-        // Skip the check for clones if the node connects from its advertised address, because it is then the
-        // original.
+        // Skip the clone check if the node connects from its advertised address. Such a caller is the
+        // original machine.
         if source.is_none_or(|source| source.to_string() != status.address) {
             self.check_source(node_id, source)?;
         }
@@ -364,8 +364,8 @@ impl Dispatcher {
         self.inner.lock().clock_offsets.clone()
     }
 
-    /// For each connected node that has tested its network, returns the indexes of the nodes with which it
-    /// cannot communicate in one or both directions.
+    /// For each connected node that has tested its network, returns the indexes of its unreachable peers. A
+    /// peer is unreachable if traffic fails in either direction.
     pub fn unreachable_peers(&self) -> BTreeMap<NodeId, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();

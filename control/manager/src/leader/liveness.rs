@@ -24,7 +24,7 @@ const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
 const LATE_AFTER_HEARTBEATS: u32 = 2;
 /// The interval between liveness checks grows by one [`TICK_INTERVAL`] for each group of this many nodes.
-/// This keeps their CPU cost constant as the swarm grows.
+/// This keeps the CPU cost of the checks constant as the swarm grows.
 const NODES_PER_TICK: usize = 250;
 
 /// Returns the node's new state, or `None` if it is unchanged. `reported` is the state that the node reports

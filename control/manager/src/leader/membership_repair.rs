@@ -19,7 +19,7 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         log_failure(members.finish_change().await);
-        // Read the membership before the state, so that the state has the node of every member.
+        // Read the membership before the state, so that the state contains a node for every member.
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();
         let state = group.state().borrow().clone();
         if state.cluster.is_some() {
@@ -29,8 +29,8 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     }
 }
 
-/// Removes the members that were demoted, have left or have no node. One failed removal does not block the
-/// others, because the quorum may depend on removing a dead manager.
+/// Removes the members that were demoted, have left or have no node. Continues after a failed removal,
+/// because the quorum may depend on removing another, dead manager.
 async fn remove_stale_members(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {

@@ -17,8 +17,8 @@ use crate::raft::propose::ControlError;
 /// The pending reports of one node. They are proposed in the order of these fields.
 #[derive(Default)]
 struct NodeBatch {
-    /// The report for the node's newest `NodeStatus`. Older statuses are dropped, because all nodes wait for
-    /// the batch, and so no node may add more than two proposals to it.
+    /// The report for the node's newest `NodeStatus`; older statuses are dropped. This limits each node to
+    /// two proposals per batch, which matters because all nodes wait for the batch.
     node: Option<ReportNode>,
     reports: Vec<TaskReport>,
     session: u64,

@@ -1,5 +1,5 @@
 //! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows
-//! down if the planners keep producing steps ("the planners find no end"), and retries failed writes. The
+//! down if the planners keep producing steps ("the planners do not converge"), and retries failed writes. The
 //! planners are in `control/orchestrator/src/plan/`.
 
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::raft::propose::ControlError;
 /// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps
 /// skipping the planned steps, and such steps must not fill the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
-/// The number of extra undelayed rounds that the planner gets for each log entry that it did not propose
-/// itself. In a busy swarm, the planners always have new work, and must not be slowed down.
+/// Each log entry that the planners did not propose allows this many more rounds without a delay. In a busy
+/// swarm, the planners always have new work, and must not be slowed down.
 const ROUNDS_PER_ENTRY: u64 = 4;
 /// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);

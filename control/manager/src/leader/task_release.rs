@@ -21,11 +21,11 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Records that the node's assignments were computed from the state at `index`. `sent` is whether they
-    /// had changes that were sent.
+    /// Records that the node's assignments were computed from the state at `index`. `sent` is true if an
+    /// update was sent to the node.
     pub fn record_computed(&mut self, index: u64, sent: bool) {
-        // Expect no acknowledgement for an index that the node has already acknowledged. A message repeats an
-        // index if it only releases tasks, or if it is the first of a session.
+        // Expect no acknowledgement for an index that the node has already acknowledged. The same index can
+        // be sent twice: in a message that only releases tasks, or in the first message of a session.
         if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
         }

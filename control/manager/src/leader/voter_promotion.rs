@@ -27,7 +27,7 @@ use crate::raft::types::Member;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one request waits for the learner to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
-/// A join has failed when the new member has sent no request, or no response, for this long.
+/// A join fails if the new member sends no request for this long, or does not respond for this long.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of one join request.
@@ -59,8 +59,8 @@ impl Attempts {
         attempt.started_at.elapsed()
     }
 
-    /// Whether the new member has sent no request for too long. If it has sent none in this term, the time
-    /// counts from when this leader first saw it.
+    /// Whether the new member has sent no request for too long. If there was no request in this term, the
+    /// timeout starts when this leader first sees the member.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -119,7 +119,7 @@ impl Joins {
     /// updated. A manager that joins with a token passes `None`, and its node is removed if the join fails.
     ///
     /// # Errors
-    /// The join has failed and was undone, or a voter cannot be reached at its new address.
+    /// Fails if the join was undone, or if a voter is unreachable at its new address.
     pub async fn join(&self, node_id: &NodeId, address: Option<&str>) -> Result<JoinStatus, MemberError> {
         if !self.group.is_leader() {
             return Ok(JoinStatus::Undecided);

@@ -1,7 +1,8 @@
 //! Limits the size of the next append to one member, like TCP's slow start. Only confirmed appends count as
-//! progress, so a member behind a slow link needs small ones.
+//! progress, so a member behind a slow link needs small appends.
 
-/// The limit that [`AppendLimit::restart`] sets, in bytes. The slowest supported link needs one second.
+/// The limit that [`AppendLimit::restart`] sets, in bytes. The slowest supported link transfers this much in
+/// one second.
 const INITIAL_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -10,18 +11,20 @@ pub struct AppendLimit(u64);
 impl AppendLimit {
     pub const NONE: AppendLimit = AppendLimit(u64::MAX);
 
-    /// Starts with small appends. Call this for an empty log, so that a join shows progress. Also call it
-    /// after a large append has failed, because on a slow link every retry of it would time out.
+    /// Resets the limit to its small initial value. Call this when the member's log is empty, so that its
+    /// join shows progress. Also call this after a large append has failed, because on a slow link a retry of
+    /// the same size would time out again.
     pub fn restart(&mut self) {
         self.0 = INITIAL_BYTES;
     }
 
-    /// Doubles the limit. Call this when the member has confirmed an append that the limit shortened.
+    /// Doubles the limit. Call this when the member confirms an append that was truncated to the limit.
     pub fn grow(&mut self) {
         self.0 = self.0.saturating_mul(2);
     }
 
-    /// Returns how many entries of these sizes, in bytes, the next append takes. It always takes the first.
+    /// Returns how many entries fit into the next append, given their sizes in bytes. The first entry is
+    /// always included.
     pub fn count(self, sizes: impl IntoIterator<Item = u64>) -> usize {
         let totals = sizes.into_iter().scan(0, |total, size| {
             *total += size;

@@ -3,8 +3,9 @@
 //!
 //! The commands of an entry are applied in order, and each is accepted or refused on its own. They all have
 //! the entry's index, which also becomes the version of the objects that they change. Sharing a version is
-//! safe, because nobody sees the state between two commands of an entry. A command can therefore expect only
-//! a version from an earlier entry, and is refused if a preceding command has changed the object.
+//! safe, because nobody sees the state between two commands of an entry. The version that a command expects
+//! therefore always comes from an earlier entry. If a preceding command in the same entry has changed the
+//! object, the version check fails.
 
 use prost::{DecodeError, Message};
 use skep_model::Command;

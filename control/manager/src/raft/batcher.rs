@@ -34,7 +34,7 @@ pub trait Core: Send + Sync + 'static {
     /// Commits and applies one entry.
     async fn commit(&self, proposal: Proposal) -> Result<ApplyResponse, WriteError>;
     fn term(&self) -> u64;
-    /// Waits until this manager does not lead in `term`.
+    /// Waits until this manager is no longer the leader of `term`.
     async fn wait_for_step_down(&self, term: u64);
 }
 
@@ -112,8 +112,8 @@ impl<C: Core> Batcher<C> {
         while let Some(batch) = self.next_batch() {
             let term = self.core.term();
             let written = tokio::spawn(self.clone().commit(batch));
-            // openraft may never respond for an entry of a former leader. Such an entry must not block the
-            // commands after it.
+            // openraft may never return a result for an entry that was proposed before leadership was lost.
+            // Such an entry must not block later commands.
             tokio::select! {
                 _ = written => {}
                 () = self.core.wait_for_step_down(term) => {}

@@ -63,8 +63,8 @@ pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
     group.membership().learner_ids().map(copied).collect()
 }
 
-/// Whether this member's log lists the member itself, as a learner or a voter. A leader never promotes a
-/// learner before this is true.
+/// Whether the membership in this member's own log includes this member, as a learner or a voter. A leader
+/// never promotes a learner before this is true.
 pub async fn is_listed(group: &Group) -> bool {
     let local_id = group.raft_id();
     let listed = group.raft().with_raft_state(move |state| {

@@ -21,7 +21,8 @@ pub async fn run_clock_sync(group: Arc<Group>) {
         let membership = group.membership();
         let (local, others): (Vec<_>, Vec<_>) =
             membership.nodes().partition(|(id, _)| **id == group.raft_id());
-        // A manager that is about to join has an empty membership. It does not count as the only manager.
+        // A manager that is about to join has an empty membership. Do not mistake that for a swarm with a
+        // single manager.
         let is_alone = others.is_empty() && !local.is_empty();
         let query = |member| group.peers().health(member, None, RESPONSE_TIMEOUT);
         let replies = join_all(others.iter().map(|(_, member)| query(member))).await;

@@ -38,9 +38,9 @@ pub struct PreVoteResult {
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether the pre-vote has succeeded. That takes a majority of voters that have no leader, and whose logs
-/// are not newer than this member's. This member counts too. During a membership change, both voter sets need
-/// such a majority.
+/// Whether the pre-vote has succeeded. A majority of the voters, counting this member, must have no leader
+/// and a log that is not newer than this member's. During a membership change, both voter sets need such a
+/// majority.
 pub fn may_campaign(
     local_id: u64,
     own_last: Option<LogId>,
@@ -123,8 +123,8 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if !group.history().may_lead(group.last_log_id()) {
-            // Do not campaign: this member lacks committed entries, or has not yet queried the others about
-            // them.
+            // Do not campaign: this member lacks committed entries, or has not yet asked the other members
+            // what is committed.
             timer.start = Instant::now();
             continue;
         }

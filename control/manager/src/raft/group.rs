@@ -215,8 +215,8 @@ impl Group {
         self.leader.subscribe()
     }
 
-    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Members that are
-    /// slow to replicate count too.
+    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Acknowledgements
+    /// count even from members that lag in replication.
     pub fn is_leader(&self) -> bool {
         self.has_quorum_within(LEASE)
     }

@@ -79,7 +79,7 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, S
     })
 }
 
-/// Installs a snapshot that [`super::request_validation::admit_snapshot`] has let through.
+/// Installs a snapshot that [`super::request_validation::admit_snapshot`] has accepted.
 pub async fn install_snapshot(
     group: &Group,
     vote: Vote,

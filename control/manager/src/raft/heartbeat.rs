@@ -23,8 +23,8 @@ use super::types::*;
 use crate::rpc::channel::call_with_timeout;
 use crate::rpc::wire::HeartbeatRequest;
 
-/// A leader whose Raft core is unresponsive for this long stops its heartbeats, which allows a new election.
-/// Swarm's followers wait equally long for their leader.
+/// If the leader's Raft core is unresponsive for this long, the leader stops sending heartbeats, which allows
+/// a new election. Swarm's followers wait equally long for their leader.
 const CORE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An unresponsive member gets heartbeats less often, by this factor.
@@ -229,15 +229,15 @@ impl Heartbeats {
         is_quorum(metrics.membership_config.membership().get_joint_config(), present)
     }
 
-    /// Whether this member is still the leader of `term`. A quorum must confirm, after the call began, that
-    /// it has not voted in a later election.
+    /// Whether this member is still the leader of `term`. A quorum of members must confirm that they have not
+    /// voted in a later election. Only heartbeats sent after this call began count.
     pub(super) async fn confirm_leadership(&self, term: u64) -> bool {
         let present = self.collect_acks(term, |present| self.is_quorum(present)).await;
         self.is_quorum(&present)
     }
 
-    /// Whether the learner and a quorum of the voters respond now. If so, they still form a quorum once the
-    /// learner is a voter.
+    /// Whether the learner and a quorum of the voters respond now. If so, the group still has a quorum after
+    /// the learner becomes a voter.
     pub async fn can_add(&self, learner: u64) -> bool {
         let is_enough = |present: &BTreeSet<u64>| present.contains(&learner) && self.is_quorum(present);
         is_enough(&self.collect_acks(self.group.term(), is_enough).await)

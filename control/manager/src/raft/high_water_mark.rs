@@ -1,5 +1,5 @@
 //! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for
-//! a candidate that has this entry. Contains the notice "the disk of this manager was set back".
+//! a candidate that has this entry. Contains the notice "the disk of this manager was rolled back".
 //!
 //! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had
 //! acknowledged. Its vote could then elect a leader that never had those entries. So each manager learns this
@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use super::types::{LogId, Vote};
 use crate::ca::identity::{IdentityError, write_private};
 
-/// Name of the high-water mark file in the node's state directory. It is outside the Raft store, so it
-/// reveals that the store was restored from a backup. If the entire disk was restored, only other managers
-/// and nodes can reveal that.
+/// Name of the high-water mark file in the node's state directory. The file is outside the Raft store, so it
+/// can be used to detect that the store was restored from a backup. A restore of the entire disk can be
+/// detected only with the help of other managers and nodes.
 pub const FILE: &str = "reached.json";
 
 /// The newest log position that is known to be committed.
@@ -115,8 +115,8 @@ pub struct HighWaterMark {
 
 impl HighWaterMark {
     /// Loads the high-water mark for the store in `directory`. A damaged file is treated as missing, because
-    /// the other managers are queried too. `discard` ignores the stored mark, and so accepts the loss of
-    /// entries (`--force-new-cluster`). Blocking.
+    /// the other managers are queried too. With `discard`, the stored mark is ignored and lost entries are
+    /// accepted (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
         let path = file_path(directory);
         let written = match disk::read(&path) {
@@ -132,8 +132,8 @@ impl HighWaterMark {
             }
         };
         let mut committed = CommitPoint::default();
-        // Ignore an all-zero log id. A manager without entries writes it, and it must not look like a lost
-        // entry.
+        // Ignore an all-zero log id. A manager with an empty log writes that id, which must not be mistaken
+        // for a lost entry.
         committed.observe(
             written
                 .map(|record| log_id(&record))

@@ -55,12 +55,13 @@ impl LeaderLease {
         self.state.lock().lacks_quorum = lacks_quorum.then_some(term);
     }
 
-    /// Whether this member has not voted or campaigned in any term after `term`.
+    /// Whether this member accepts a leader of `term`. Returns false once it has voted or campaigned in a
+    /// later term.
     pub fn accepts_term(&self, term: u64) -> bool {
         self.state.lock().accepts_term(term)
     }
 
-    /// Whether a leader's lease may still forbid this member to vote for another candidate.
+    /// Whether a leader's lease may still be active. If so, this member must not vote for another candidate.
     pub fn is_bound(&self, lease: Duration) -> bool {
         self.state.lock().is_bound(lease)
     }

@@ -42,8 +42,8 @@ impl Drop for HeartbeatPause<'_> {
 
 #[derive(Default)]
 pub struct LeaderTransfer {
-    /// Keeps writes and transfers apart. Each write on this leader takes a read lock, and a transfer takes
-    /// the write lock.
+    /// Makes writes and leadership transfers mutually exclusive. Each write on this leader takes a read lock,
+    /// and a transfer takes the write lock.
     writing: RwLock<()>,
     /// Set once a successor has been asked to take over. This member's state may be stale from then on.
     has_yielded: AtomicBool,

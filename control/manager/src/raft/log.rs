@@ -34,8 +34,8 @@ use writer::{Op, Writer};
 pub use disk::{LogError, RECOVERY_HINT};
 pub use weak_reader::WeakLogReader;
 
-/// The number of attempts to open a store that a stopped member may still hold. With [`OPEN_RETRY_DELAY`],
-/// they take 20 seconds in total.
+/// The number of attempts to open the store, which a stopped member may still hold open. With
+/// [`OPEN_RETRY_DELAY`], they take 20 seconds in total.
 const OPEN_ATTEMPTS: u32 = 400;
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The max bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
@@ -166,8 +166,8 @@ impl LogStore {
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
-        // Read `pending` before the disk. An entry that leaves `pending` in between is on the disk by then,
-        // so none is missed.
+        // Read `pending` before the disk. An entry leaves `pending` only after it is on disk, so this order
+        // misses no entry.
         let mut entries = Vec::new();
         extend_up_to(
             &mut entries,
@@ -242,7 +242,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         let mut entries = self.entries(bounds, MAX_APPEND_BYTES).await.map_err(read_error)?;
-        // The log may have been purged meanwhile. Later entries must not be sent in place of the first ones.
+        // The start of the range may have been purged meanwhile. In that case, send nothing instead of later
+        // entries.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }

@@ -1,8 +1,8 @@
 //! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs
 //! differ. `request_validation.rs` reacts to such a difference.
 //!
-//! A lineage keeps only the first entry of each leader. Managers with the same entries have the same lineage,
-//! so the first difference shows where a manager lost entries.
+//! A [`Lineage`] is the list of the first entry that each leader wrote. Managers with the same entries have
+//! the same lineage, so the first difference shows where a manager lost entries.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Records which log entries this manager has stored and applied. Also records what is known about the
-//! entries that it had earlier. `request_validation.rs`, `rollback_detection.rs` and `state_hash.rs` use this
+//! Records which log entries this manager has stored and applied. Also records which entries it is known to
+//! have had in the past. `request_validation.rs`, `rollback_detection.rs` and `state_hash.rs` use this
 //! history to detect a disk that was rolled back.
 
 use std::collections::BTreeMap;
@@ -22,10 +22,9 @@ pub struct History {
     pub lineage: watch::Receiver<Lineage>,
     pub log: WeakLogReader,
     pub hashes: Hashes,
-    /// Receives each state for which an audit hash is due (`state_hash.rs`).
+    /// Receives each state for which a hash is due (`state_hash.rs`).
     pub due: watch::Receiver<Arc<ClusterState>>,
-    /// The last leader, identified by its vote, whose requests were checked against all entries committed
-    /// here before it.
+    /// The vote of the last leader for which [`Self::mark_leader_checked`] was called.
     checked_vote: Mutex<Option<Vote>>,
     snapshot_bytes: Arc<AtomicU64>,
 }
@@ -79,8 +78,8 @@ impl History {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether `request_validation.rs` has checked the requests of the leader with this vote against all
-    /// entries committed here before it.
+    /// Whether `request_validation.rs` can check the requests of the leader with this vote. That is the case
+    /// once this member has applied all entries that were committed before that leader's first request.
     pub fn is_leader_checked(&self, vote: Vote) -> bool {
         *self.checked_vote.lock() == Some(vote)
     }

@@ -262,8 +262,8 @@ pub struct Connection {
     peers: Arc<Peers>,
     target: u64,
     member: Member,
-    /// Whether the leader has found where the member's log ends. From then on, the member needs every entry
-    /// that is sent.
+    /// Whether the leader has found where the member's log ends. From then on, the leader sends only entries
+    /// that the member lacks.
     found_log_end: bool,
     append_limit: AppendLimit,
 }
@@ -361,10 +361,12 @@ impl Connection {
 }
 
 impl RaftNetwork<TypeConfig> for Connection {
-    /// Sends entries to the member. Before a large batch, sends empty appends to check whether the member
-    /// already has the batch, and whether it has the entry before the batch. This speeds up a new leader's
-    /// search for the end of the member's log. openraft searches by sending entries, starting from the middle
-    /// of its own log, and commits nothing meanwhile.
+    /// Sends entries to the member.
+    ///
+    /// A new leader must first find the end of the member's log, and commits nothing meanwhile. openraft
+    /// searches by sending entries, starting from the middle of the leader's log. To speed this up, a large
+    /// batch is preceded by empty appends. They check whether the member already has the batch, and whether
+    /// it has the entry before the batch.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,

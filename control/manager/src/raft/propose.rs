@@ -1,5 +1,5 @@
-//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has long been
-//! without a leader. Refuses a demotion that would lose the quorum. Contains errors such as "The swarm does
+//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has had no
+//! leader for a while. Refuses a demotion that would lose the quorum. Contains errors such as "The swarm does
 //! not have a leader".
 
 use std::collections::BTreeSet;
@@ -244,8 +244,8 @@ impl Proposer {
             .map_or(Ok(()), |missing| Err(ControlError::Behind(missing)))
     }
 
-    /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every
-    /// entry that is known to be committed.
+    /// Returns a message for users if no reachable manager has every entry that is known to be committed.
+    /// These managers then cannot elect a leader, even if they form a quorum.
     fn missing_changes(&self) -> Option<String> {
         let high_water_mark = &self.group.history().high_water_mark;
         let committed = high_water_mark.committed();
@@ -289,10 +289,9 @@ impl Proposer {
         }
     }
 
-    /// Returns this leader's term if it can serve reads after a heartbeat round. For that, it must have
-    /// applied everything that earlier leaders committed, and must not have begun a leadership transfer.
-    /// During a transfer, heartbeats prove nothing, because the successor still acknowledges them while it
-    /// campaigns.
+    /// Returns this leader's term if it can serve reads after a heartbeat round. The leader must have applied
+    /// everything that earlier leaders committed, and must not have begun a leadership transfer. During a
+    /// transfer, heartbeats prove nothing, because the successor still acknowledges them while it campaigns.
     fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use skep_model::RequestId;
 
 pub struct RequestIds {
-    /// A random id for this manager process. It changes at every start, because the command numbers start
-    /// again.
+    /// A random id for this manager process. It changes at every start, because command numbering restarts
+    /// too.
     proposer: u64,
     state: Mutex<State>,
 }

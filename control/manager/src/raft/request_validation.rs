@@ -103,7 +103,7 @@ async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
 }
 
 /// On a leader's first request, waits until this member has applied all its committed entries. openraft
-/// assumes that these entries match the leader's, and they can be checked only once they are applied.
+/// assumes that these entries match the leader's, but this module can verify that only for applied entries.
 async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
@@ -153,8 +153,8 @@ async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     summarize(commands.iter(), MAX_LISTED_CHANGES)
 }
 
-/// Handles the case that this member has lost entries that it had confirmed to the leader. Forces a new term,
-/// because openraft's leader assumes that members never lose entries.
+/// Recovers after this member has lost entries that it had confirmed to the leader. Forces a new term,
+/// because an openraft leader assumes that members never lose entries.
 async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
     if let Some(confirmed) = confirmed {
         group.history().record_rollback(confirmed);
@@ -164,7 +164,7 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
 }
 
 /// Makes this member follow only leaders of `term` or later. The next leader probes this member's log again,
-/// and does not rely on what it confirmed to earlier leaders.
+/// and does not rely on this member's earlier confirmations.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
     // Claim a log id newer than any real one, so that this member's Raft core grants the vote.
@@ -184,9 +184,9 @@ async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     }
 }
 
-/// Skips a random number of terms before this member's first campaign. If its disk was rolled back, it may
-/// already have been the leader in the next terms. Leading in such a term again would write different entries
-/// under the same ids.
+/// Skips a random number of terms before this member's first campaign. If its disk was rolled back, the
+/// member may have forgotten that it was the leader in one of the next terms. Leading in such a term again
+/// would write different entries under the same ids.
 pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
     let term = group.raft().metrics().borrow().current_term;
     advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await

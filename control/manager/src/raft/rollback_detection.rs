@@ -1,6 +1,6 @@
 //! Checks at startup whether this manager's disk was rolled back. The evidence comes from the other managers
 //! and from nodes. Decides how long the manager waits for responses before it votes, and when it halts with
-//! "its disk was set back". Also records the newest committed entry for the next start.
+//! "its disk was rolled back". Also records the newest committed entry for the next start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,9 @@ use super::state_hash::{hash_states, report_hashes};
 use super::types::*;
 use crate::ca::commit_proof;
 
-/// How long an unresponsive member is queried before this manager votes without its response. Nodes look for
-/// a manager at least every two seconds, and report the latest index they have seen.
+/// How long to keep querying an unresponsive member before this manager votes anyway. During this time, nodes
+/// also report the latest index that they have seen, because they look for a manager at least every two
+/// seconds.
 const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -35,7 +36,8 @@ pub async fn run_rollback_detection(group: Arc<Group>) {
     );
 }
 
-/// Queries the other voters for their commits. This member grants no votes until that is done.
+/// Queries the other voters for their newest committed entries. This member grants no votes until that is
+/// done.
 async fn query_peers(group: Arc<Group>) {
     if group.history().last().is_none() {
         // A new member has no entries that it could have lost.
@@ -75,8 +77,8 @@ async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64>
     Some(raft_id)
 }
 
-/// Returns the address of another reachable member that is, or follows, a leader with a quorum. Also works
-/// after this manager has stopped.
+/// Returns the address of another reachable member that has a leader with a quorum, or is that leader. Also
+/// works after this manager has stopped.
 pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
     let membership = group.membership();
     let others = membership.voter_ids().filter(|id| *id != group.raft_id());

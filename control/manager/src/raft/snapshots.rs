@@ -15,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A log smaller than this never triggers a snapshot because of its size.
 const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 
-/// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those
-/// kept from before it.
+/// Returns the max log size in bytes. The limit applies twice: to the entries after the snapshot, and to the
+/// older entries that are kept.
 ///
 /// The limit grows with the snapshot, for two reasons. A large state is not rewritten every few changes. And
 /// a slow manager can catch up from the log whenever that is cheaper than a snapshot.

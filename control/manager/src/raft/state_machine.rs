@@ -79,7 +79,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
     lineage: watch::Sender<Lineage>,
-    /// Publishes each state for which an audit hash is due (`state_hash.rs`). The next field, `time`, is the
+    /// Publishes each state for which a hash is due (`state_hash.rs`). The next field, `time`, is the
     /// timestamp of the last command.
     due: watch::Sender<Arc<ClusterState>>,
     time: Timestamp,
@@ -151,7 +151,7 @@ impl StateMachine {
         self.lineage.subscribe()
     }
 
-    /// Watches the states for which an audit hash is due (`state_hash.rs`).
+    /// Watches the states for which a hash is due (`state_hash.rs`).
     pub fn due(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.due.subscribe()
     }

@@ -1,5 +1,5 @@
 //! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the
-//! errors "did not answer in time" and "is not a manager of this swarm". `server/listener.rs` accepts the
+//! errors "did not respond in time" and "is not a manager of this swarm". `server/listener.rs` accepts the
 //! connections.
 //!
 //! Channels connect on demand, present this node's certificate, and accept only the expected manager.
@@ -34,7 +34,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long each end of a session waits for a peer that is slow or paused. Such a peer does not respond, but
-/// its kernel still acknowledges packets. A node leaves a paused leader sooner (`client/leader_check.rs`).
+/// its kernel still acknowledges packets. A node detects a paused leader sooner by asking the other managers
+/// (`client/leader_check.rs`).
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.

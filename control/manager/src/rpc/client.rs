@@ -117,16 +117,16 @@ struct SessionClient {
     status: NodeStatus,
     commit_proof: Option<CommitProof>,
     contents: ContentCache,
-    /// The digest of the peers in the latest assignments, which is reported when a session opens. The agent
-    /// is sure to have these peers, because it either applies all assignments or starts a new client.
+    /// The digest of the peers in the latest assignments. It is reported when a session opens. The agent is
+    /// guaranteed to have these peers, because it either applies all assignments or starts a new client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
-    /// Connections to the managers that have redirected this node since its last session, by address. During
-    /// an election, all nodes query these managers repeatedly, and each new connection would cost a TLS
-    /// handshake.
+    /// Cached connections, by address, to the managers that have redirected this node since its last session.
+    /// During an election, all nodes query these managers repeatedly, and each new connection would cost a
+    /// TLS handshake.
     links: BTreeMap<String, Link>,
 }
 

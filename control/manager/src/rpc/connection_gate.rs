@@ -65,7 +65,7 @@ impl LastRead {
     }
 }
 
-/// A stream that fails once its token is cancelled, and cancels it when it is dropped.
+/// A stream that fails once its token is cancelled. Dropping the stream cancels the token.
 pub struct Closable<S> {
     stream: S,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -12,8 +12,8 @@ use skep_model::NodeId;
 use skep_model::id::object_id;
 use tokio::sync::oneshot;
 
-/// How long to wait for a node that responds to no request at all. The timeout is needed because a node that
-/// has just died still has a session with the leader.
+/// How long to wait for a node that is not responding to any request. The timeout is needed because a node
+/// that has just died still has a session with the leader.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Max number of [`SILENCE_TIMEOUT`] periods that a request waits while its node responds to other requests.
 const MAX_WAIT_PERIODS: usize = 12;

@@ -12,8 +12,9 @@ use crate::raft::store_encryption::{self, SealError};
 /// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the
 /// current unlock key. Fails if neither key opens them. Blocking.
 ///
-/// The two files cannot be changed atomically. So both unlock keys open the Raft keys while the node's key is
-/// rewritten. After a crash, whichever unlock key opens the node's key also opens the store.
+/// The Raft key file and the node's key file cannot be changed atomically. So the Raft key file accepts both
+/// unlock keys while the node's key is rewritten. After a crash, whichever unlock key opens the node's key
+/// also opens the store.
 pub fn relock(
     state_dir: &Path,
     identity: &Identity,

@@ -137,7 +137,7 @@ fn first_command(
             String::new()
         },
         spec,
-        // As in Swarm, the default pools are also shown if the user specified neither pools nor a subnet
+        // As in Swarm, the pools are shown if the user specified them, or if the user specified no subnet
         // size.
         default_address_pools_set: !params.default_address_pools.is_empty() || params.subnet_size == 0,
         default_address_pools: params.default_address_pools,

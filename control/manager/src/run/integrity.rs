@@ -85,8 +85,8 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Creates the directories for an init, a join or a restore. Removes the files left by such an operation if a
-/// crash interrupted it. Fails if there are any other swarm files.
+/// Creates the directories for an init, a join or a restore. If a crash interrupted an earlier attempt,
+/// removes the files that it left. Fails if there are any other swarm files.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     if load_member_info(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);

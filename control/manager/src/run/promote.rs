@@ -77,9 +77,9 @@ pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(
 
 /// Stops a demoted node's manager, if it is running, and removes its store.
 ///
-/// `generation` is the swarm's current generation. If the store is from an older one, another manager has
-/// forced a new cluster without this one. The store is then kept instead (`super::retained_store`), encrypted
-/// with the unlock key `lock`.
+/// `generation` is the swarm's current generation. If the store is from an older generation, another manager
+/// has run `--force-new-cluster`. In that case, the store is kept (`super::retained_store`), encrypted with
+/// the unlock key `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

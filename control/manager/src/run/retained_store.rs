@@ -1,5 +1,5 @@
-//! Saves a manager's data in the directory `before-new-cluster-...` after another manager continued the swarm
-//! with `--force-new-cluster`. That directory may hold the only copy of acknowledged changes. An operator can
+//! Keeps a manager's data in the directory `before-new-cluster-...` after another manager has run
+//! `--force-new-cluster`. That directory may hold the only copy of acknowledged changes. An operator can
 //! remove the data or resume from it.
 
 use std::path::{Path, PathBuf};

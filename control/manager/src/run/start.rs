@@ -151,7 +151,7 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     Ok(running)
 }
 
-/// Starts the only manager of a swarm. Calls `first` to commit the initial Raft command, and retries it while
+/// Starts the only manager of a swarm. Calls `first` to commit the initial Raft command, and retries while
 /// there is no leader. Then calls `finish` to store the outcome. All connections stay closed until then,
 /// because former managers may try to connect. On an error, the manager is stopped.
 pub(super) async fn start_sole_manager<T, F: Future<Output = Result<T, ControlError>>>(

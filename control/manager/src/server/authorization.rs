@@ -201,7 +201,7 @@ impl Authorizer {
                 return false;
             }
             match self.access_level(&connection.claims) {
-                // The access level may have risen, if this manager's state has caught up with the
+                // The connection's access level can rise when this manager's state catches up with the
                 // certificate.
                 Some(level) if level >= connection.level => {
                     connection.level = level;

@@ -2,8 +2,8 @@
 //! adds a new node to the swarm. `join_token_check.rs` limits joins, and `ca/authority.rs` sets the lifetime
 //! of certificates.
 //!
-//! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a
-//! new node must be in the state before the node can get its certificate.
+//! A certificate is built from the node's record in the swarm's state, and contains the Raft index of that
+//! state. So a new node must be added to the state before it can get a certificate.
 
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;

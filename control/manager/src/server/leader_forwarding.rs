@@ -212,7 +212,7 @@ impl Control for ServerState {
 
     async fn list_images(&self, request: Request<()>) -> Result<Response<ListImagesResponse>, Status> {
         let node_id = caller(&request)?.node_id;
-        // The node removes all other local images, so the state must be current.
+        // Catch up first, because the node removes every local image that the response does not list.
         self.proposer.barrier().await.map_err(to_status)?;
         let state = self.group.state().borrow().clone();
         let references = Vec::from_iter(local_image::assigned(&state, &node_id));

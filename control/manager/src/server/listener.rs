@@ -290,8 +290,8 @@ async fn handshake(
                 if !server_state.authorizer.belongs_to_swarm(&claims) {
                     return Ok(());
                 }
-                // Keep the connection open briefly, so that a call on it learns why it is refused. Meanwhile,
-                // it counts as an unauthenticated connection.
+                // Keep the connection open briefly, so that the caller can learn why it is refused.
+                // Meanwhile, the connection counts as an unauthenticated connection.
                 let token = token.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(LINGER_TIMEOUT).await;

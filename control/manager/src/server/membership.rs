@@ -1,6 +1,6 @@
 //! Receives the calls with which a manager joins Raft or a node leaves the swarm. Refuses a call to leave if
-//! the caller runs on a copy of another node's disk. Passes all other calls to `leader/{joins,members}.rs`,
-//! which have the rules, timeouts and error texts.
+//! the caller runs on a copy of another node's disk. Passes all other calls to `leader/voter_promotion.rs`
+//! and `leader/member_removal.rs`, which have the rules, timeouts and error texts.
 
 use skep_model::{Code, Rejection};
 use tonic::{Request, Response, Status};

@@ -1,6 +1,6 @@
-//! Limits what one node can make a manager read and hold: the size of each message, the number of open calls,
-//! and the rate of requests. All connections of a node share one budget. A node that exceeds its rate is read
-//! more slowly, so none of its reports is lost.
+//! Limits the load that one node can put on a manager: the size of each message, the number of open calls,
+//! and the rate of requests. All connections of a node share one budget. If a node exceeds its rate, the
+//! manager reads its messages more slowly instead of dropping them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tonic::body::Body;
 
 use crate::rpc::core::framing::Framing;
 
-/// The rate at which one node may send in the long run. A report about one task counts as about 400 bytes.
+/// The sustained rate at which one node may send. A report about one task counts as about 400 bytes.
 const BYTES_PER_SECOND: f64 = 512.0 * 1024.0;
 /// The burst allowance: a node that was idle may send this many seconds' worth of its rate at once.
 const BURST: Duration = Duration::from_secs(8);
@@ -137,8 +137,7 @@ pub fn limit_request(body: Body, max_message: usize, call: Option<Arc<Call>>) ->
     Body::new(StreamBody::new(frames))
 }
 
-/// Keeps the call open until its response is sent, because a response that the node does not read holds
-/// memory.
+/// Keeps the call open until its response is sent, because an unread response occupies memory.
 pub fn hold_until_sent(body: Body, call: Option<Arc<Call>>) -> Body {
     let Some(call) = call else { return body };
     Body::new(body.map_frame(move |frame| {

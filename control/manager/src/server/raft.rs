@@ -36,8 +36,8 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 
 impl ServerState {
     /// Checks that the request is addressed to this member's current Raft id. A manager that was offline may
-    /// still use an earlier id of this node. The log of that id is gone, so this node must not respond in its
-    /// name.
+    /// still address this node by an earlier id. The log for that id is gone, so this node must not respond
+    /// as that member.
     fn check_recipient(&self, to: u64) -> Result<(), Status> {
         let local_id = self.group.raft_id();
         if to == local_id {

@@ -96,7 +96,8 @@ impl ReverseTunnel for ServerState {
     }
 }
 
-/// Returns the request for the node that has a local image, if the image is assigned to the caller.
+/// Builds the tunnel request for the node that stores a local image. Fails unless the image is assigned to
+/// the caller.
 fn image_request(state: &ClusterState, caller: &NodeId, image: &str) -> Result<TunnelRequest, Status> {
     if !local_image::assigned(state, caller).contains(image) {
         return Err(Status::not_found("the image is not assigned to this node"));
@@ -107,7 +108,8 @@ fn image_request(state: &ClusterState, caller: &NodeId, image: &str) -> Result<T
     })
 }
 
-/// Returns the target of a move or a replication and the request for it, if the caller is the source.
+/// Returns the target node of a move or replication, and the tunnel request to send to that node. Fails
+/// unless the caller is the source node.
 fn move_request(state: &ClusterState, caller: &NodeId, id: &str) -> Result<(NodeId, TunnelRequest), Status> {
     let volume_move = state
         .volume_moves

@@ -23,8 +23,8 @@ impl Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The name of the check, such as `peer-vxlan`. Ids never change, because users refer to them to look up
-    /// or silence findings.
+    /// The name of the check, such as `peer-vxlan`. An id never changes, because users look up and silence
+    /// findings by id.
     pub id: String,
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.

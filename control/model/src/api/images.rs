@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageStatus {
-    /// Whether deploying the service's spec again on this manager would give it another local image.
+    /// Whether the service would get a different local image if its spec were redeployed through this
+    /// manager.
     pub changed: bool,
 }

@@ -58,7 +58,7 @@ pub struct AddressInfo {
     pub observers: Vec<String>,
     /// The node to which a user moved the address. Empty if the managers choose.
     pub moved_to: String,
-    /// The services that reserve the address for themselves.
+    /// The services that use this address as their dedicated floating IP.
     pub services: Vec<String>,
     pub created_at: String,
     pub updated_at: String,
@@ -140,7 +140,7 @@ pub struct AddBans {
 pub struct RemoveBans {
     pub networks: Vec<String>,
     pub all: bool,
-    /// Whether to ignore networks that are not in the list. Otherwise they fail the request.
+    /// Whether to ignore networks that are not in the list. If false, such a network fails the request.
     pub force: bool,
 }
 
@@ -150,7 +150,7 @@ pub struct RemoveBans {
 pub struct DenyListUpdated {
     /// The number of bans after the change.
     pub total: usize,
-    /// The nodes and trusted proxies that the request named, and that stay allowed.
+    /// A warning for each node or trusted proxy that a new ban overlaps. Bans do not apply to these clients.
     pub warnings: Vec<String>,
 }
 

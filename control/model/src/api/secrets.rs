@@ -10,7 +10,7 @@ use crate::json::{base64, is_empty};
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub struct ContentRequest {
-    /// The new content. It may be empty only with `revoke`, which then keeps the current content.
+    /// The new content. It may be empty only if `revoke` is set. The current content is then kept.
     #[serde(with = "base64", skip_serializing_if = "is_empty")]
     pub data: Bytes,
     /// Only checks the request, and reports what it would change.
@@ -26,7 +26,7 @@ pub struct ContentRequest {
 pub struct ContentResponse {
     /// Whether the requested content differs from the content before the request.
     pub changed: bool,
-    /// The names of the services that had another content than the requested one.
+    /// The names of the services that used a different content before the request.
     pub services: Vec<String>,
 }
 
@@ -36,8 +36,8 @@ pub struct ContentResponse {
 pub struct ContentVersion {
     /// How many seconds ago this content was replaced. `None` for the current content.
     pub replaced_seconds_ago: Option<i64>,
-    /// The names of the services that have this content.
+    /// The names of the services that use this content.
     pub services: Vec<String>,
-    /// The names of the other services that get this content by a rollback.
+    /// The names of the services that do not use this content now, but would after a rollback.
     pub rollbacks: Vec<String>,
 }

@@ -21,7 +21,7 @@ pub struct Status {
     pub engine: EngineStatus,
     pub swarm: SwarmStatus,
     pub damaged_files: Vec<PathBuf>,
-    /// Raft stores that remain from this node's time as a manager.
+    /// The paths of Raft stores that are left over from when this node was a manager.
     pub kept_stores: Vec<PathBuf>,
 }
 
@@ -133,7 +133,7 @@ pub struct MemberStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SessionStatus {
-    /// The address of the session's manager.
+    /// The address of the manager that this session is connected to.
     pub manager: Option<String>,
     pub error: String,
 }

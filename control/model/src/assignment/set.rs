@@ -43,8 +43,8 @@ pub struct AssignmentsMessage {
     /// session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the node keeps its cached peers. The changes of this COMPLETE message then apply to
-    /// [`Assignments::cached_peers`] instead of an empty set. The leader sets this if it recognized the
+    /// Whether the node keeps its cached peers. If set, the changes of this COMPLETE message apply to
+    /// [`Assignments::cached_peers`] instead of an empty set. The leader sets this flag if it recognized the
     /// node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
@@ -228,8 +228,8 @@ impl AssignmentChanges {
     }
 
     /// Returns the protobuf tag, the set and the pre-encoded bytes, for `put` and for `removed`. An empty set
-    /// is returned as `None`, so that it is not encoded: prost would build a default value of every
-    /// assignment type for it.
+    /// is returned as `None` and is not encoded, because encoding it would make prost build a default value
+    /// of every assignment type.
     fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),

@@ -25,8 +25,8 @@ pub struct PayloadReference {
 }
 
 impl PayloadReference {
-    /// Identifies the referenced content in a node's assignments. A node needs two contents of one secret or
-    /// config during an update.
+    /// The id of the referenced content in a node's assignments. It depends on the revision, because a node
+    /// needs two revisions of the same secret or config during an update.
     pub fn content_id(&self) -> String {
         match self.revision {
             0 => self.id.clone(),

@@ -92,8 +92,8 @@ fn allocate_requested(
         })
 }
 
-/// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is
-/// allowed, because nodes may retry.
+/// Stores the container's id and whether it has stopped, or removes the attachment. Removal is idempotent,
+/// because nodes may retry.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateAttachment) -> ApplyResult {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {

@@ -33,8 +33,8 @@ pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> Appl
     Ok(Applied::default())
 }
 
-/// Records since when all nodes have supported the next feature level. Call this when a node joins, leaves or
-/// changes its version.
+/// Records the time since which all nodes have supported the next feature level. Call this when a node joins,
+/// leaves or changes its version.
 pub fn track_next_level(state: &mut ClusterState, at: ApplyContext) {
     let is_supported =
         !state.nodes.is_empty() && state.nodes.values().all(|node| node.max_level > state.level());

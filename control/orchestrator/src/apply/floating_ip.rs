@@ -154,8 +154,8 @@ pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveFloatingIp) -
     Ok(Applied::default())
 }
 
-/// Refuses `skep.ingress.*` labels that the swarm cannot honour. Settings that the previous spec (`old`)
-/// already had are accepted.
+/// Refuses `skep.ingress.*` labels that the swarm cannot honour. Accepts a setting if the previous spec
+/// (`old`) already had it.
 pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,

@@ -17,7 +17,8 @@ use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
 use crate::{feature_level, unmigrated_nodes};
 
-/// Refuses a node whose data path uses an IP family that no other node uses, because it could not reach them.
+/// Refuses a node if no existing node uses the same IP family for its data path. The new node could not reach
+/// any of them.
 fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
     let data_path = |node: &Node| parse_ip(&node.data_path_address).or_else(|| parse_ip(&node.address));
     let Some(address) = data_path(node) else {

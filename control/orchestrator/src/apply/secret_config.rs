@@ -99,8 +99,8 @@ pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateCont
     Ok(Applied::default())
 }
 
-/// Makes `data` the current content. Content that is already stored keeps its revision, so that the services
-/// which have it keep their tasks.
+/// Makes `data` the current content. If the same content is already stored, its revision is reused, so the
+/// tasks that use it are not replaced.
 fn store_content(payload: &mut Payload, at: ApplyContext, data: &Bytes) {
     payload.written_index = at.index;
     if payload.spec.data == *data {
@@ -110,7 +110,8 @@ fn store_content(payload: &mut Payload, at: ApplyContext, data: &Bytes) {
     let revision = match known {
         Some(index) => payload.old_contents.remove(index).revision,
         None => {
-            // A restore resets `last_revision`, but never repeats an index. Commands may share an index.
+            // Base the revision on the Raft index, because a restore can roll back `last_revision` but never
+            // reuses an index. The index alone is not unique, because the commands in one log entry share it.
             payload.last_revision = at.index.max(payload.last_revision + 1);
             payload.last_revision
         }

@@ -215,8 +215,8 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     Ok(Applied::default())
 }
 
-/// Saves the spec of a removed gateway, which holds its settings, middlewares and allow list. If the gateway
-/// were enabled again without them, it would expose routes.
+/// Saves the spec of a removed gateway, which holds its settings, middlewares and allow list. Without the
+/// saved spec, re-enabling the gateway would leave routes unprotected.
 fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).saved_gateway = spec.cloned().map(Box::new);

@@ -26,7 +26,7 @@ const ERR_NO_ADDRESS: &str = "could not find an available IP";
 
 /// Lookup tables for applying the steps of a plan.
 struct PlanContext {
-    /// The state from which all these tables are built. It is captured when a step first needs them.
+    /// The state from which the other fields are built. It is captured when a step first needs the context.
     before: ClusterState,
     addresses: AddressAllocator,
     /// The slots of each service, by service id. Filled lazily, when a step needs the service.
@@ -102,7 +102,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
                 volume_moves::advance(state, at, step);
-                // The step may have changed where the slots have their data.
+                // The move may have changed which node has a slot's data, so drop the cached lookup tables.
                 context = None;
             }
             TaskAction::RecoverVolume(id) => bind::recover_volume(state, at, id),

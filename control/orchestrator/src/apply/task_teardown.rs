@@ -32,9 +32,8 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &Task
     state.tasks.insert(id.clone(), Arc::new(task));
 }
 
-/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node
-/// may keep running the container until it reaches a manager again, so the task's addresses get a long
-/// quarantine.
+/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. A down node
+/// may keep running the container until it reconnects, so the addresses of its tasks get a long quarantine.
 pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;

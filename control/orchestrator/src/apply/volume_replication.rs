@@ -153,7 +153,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication)
     if replication.from == c.node_id {
         replication.source = c.status.clone();
     } else if replication.to == c.node_id && c.status.port.is_none() {
-        // The standby node has not checked its data yet.
+        // A report without a port means that the standby node has not checked its data yet. Store only the
+        // error.
         replication.standby.error.clone_from(&c.status.error);
     } else if replication.to == c.node_id {
         // Clamp the time to the present. A standby with a future timestamp would never count as stale, and
@@ -198,8 +199,8 @@ fn update_recovery_points(replication: &mut VolumeReplication) {
 /// Stores a report from the lease's node or from a witness. A report for another epoch is ignored.
 pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease) -> ApplyResult {
     if c.is_expiring {
-        // Without the lease, no standby takes over, and the node thaws its tasks. The leader then offers a
-        // new lease.
+        // Remove the expiring lease. No standby can then take over, so the node unfreezes its tasks. The
+        // leader offers a new lease afterwards.
         let may_end = |lease: &Arc<VolumeLease>| {
             let is_free = !lease.is_lost
                 && failover::in_progress(state, &lease.node_id, &lease.terms.volumes).is_none();

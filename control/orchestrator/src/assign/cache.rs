@@ -32,8 +32,8 @@ pub struct Catalog {
     withdrawn: BTreeMap<TaskId, u64>,
     swarm: SwarmAssignment,
     peers: Peers,
-    /// The peer assignments from the first state that the catalog saw. The previous leader has probably sent
-    /// these to the nodes.
+    /// The peer assignments from the first state that the catalog saw. Nodes have probably cached these
+    /// assignments from the previous leader.
     initial_peers: Option<Peers>,
     published: Records<EncodedAssignment, ServiceId>,
     deny_list: Records<EncodedAssignment>,
@@ -93,8 +93,8 @@ fn replace(shared: &mut Arc<Assignments>, assignments: Assignments) -> bool {
     differs
 }
 
-/// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes
-/// only change the status.
+/// Whether two versions of a task need the same networks, secrets and configs on their node. This is the
+/// common case, because most changes affect only the status.
 fn has_same_dependencies(old: &Task, new: &Task) -> bool {
     (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
         && old.spec == new.spec
@@ -146,7 +146,7 @@ impl Catalog {
         &self.withdrawn
     }
 
-    /// Whether the node's assignments are still those in `view`. May return false even if they are.
+    /// Whether `view` still matches the node's assignments. False negatives are possible.
     pub fn is_current(&self, node_id: &NodeId, view: &View) -> bool {
         let host = self.hosts.get(node_id);
         host.is_some_and(|host| view.revision >= self.mod_revision.max(host.mod_revision))
@@ -369,8 +369,8 @@ impl Catalog {
                 .iter()
                 .rfind(|endpoint| endpoint.network_id == *network_id);
             let endpoint = endpoint.cloned().map(EncodedAssignment::new);
-            // Avoid a needless write: it would clone the network's assignments, and each of its nodes would
-            // then have to compare them.
+            // Skip the write if nothing has changed. A write clones the network's assignments, which would
+            // then have to be compared for every node on the network.
             let current = self
                 .networks
                 .get(network_id)

@@ -17,7 +17,8 @@ pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     let mut names = vec![task_name(task)];
     names.extend(short_id.map(str::to_string));
     names.extend(hostname(state, task));
-    // The gateway has no VIP on the networks that it joins for routes, so its tasks share the service's name.
+    // The gateway has no VIP on the networks that it joins for routes, so the service's name resolves
+    // directly to its tasks.
     names.extend(is_gateway_task(task).then(|| task.service.name.clone()));
     names
 }

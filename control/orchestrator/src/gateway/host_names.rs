@@ -217,9 +217,9 @@ impl<'a> HostIndex<'a> {
         )
     }
 
-    /// Returns an error entry if the name exists only on networks that the service `requester` may not use.
-    /// The gateway must not resolve such a name. A name with a dot is left to external DNS, unless the name
-    /// exists on a network that the gateway has joined.
+    /// Returns an error entry if the name exists only on networks that the service `requester` may not use,
+    /// so that the gateway does not resolve the name. For a name with a dot, only networks that the gateway
+    /// has joined are searched. If none of them has the name, external DNS resolves it.
     fn find_on_other_networks(&self, name: &str, requester: &str) -> Option<HostResolution> {
         name_splits(name).into_iter().find_map(|(bare, network)| {
             let mut by_network = self.names().get(bare)?.iter();

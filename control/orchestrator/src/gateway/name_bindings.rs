@@ -2,9 +2,10 @@
 //! bound name is never looked up in another stack.
 //!
 //! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks.
-//! Without a binding, removing a stack's `auth` service would hand its authentication to any other stack's
-//! `auth`. With a binding, the route fails closed. A name that never resolved in its own stack is not bound,
-//! so stacks can share a service on purpose. Services without a stack count as one stack.
+//! Without a binding, removing a stack's `auth` service would send that stack's authentication requests to an
+//! `auth` service in another stack. With a binding, the route fails closed. A name that never resolved in its
+//! own stack is not bound, so stacks can share a service on purpose. Services without a stack count as one
+//! stack.
 
 use std::collections::BTreeSet;
 
@@ -93,14 +94,15 @@ fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     names.into_iter().filter(is_bound).collect()
 }
 
-/// Whether the service `owner` defines `name`, which the labels of the service `user` refer to. Only
-/// definitions that take precedence over other stacks count.
+/// Whether the service `owner` defines `name`, which appears in the labels of the service `user`. A
+/// definition counts only if it takes precedence over the definitions in other stacks.
 fn provides(state: &ClusterState, owner: &Service, user: &Service, name: &RouteName) -> bool {
     let (bare, provider) = split_provider(&name.name);
     let is_defined =
         || definitions(&owner.spec).any(|(kind, defined)| kind == name.kind() && defined == bare);
     match name.kind() {
-        // `auth@file` means the gateway's middleware.
+        // A name with another provider, such as `auth@file`, refers to a middleware that the gateway's own
+        // labels define.
         Middleware if is_gateway(&owner.spec) => !matches!(provider, "" | "swarm" | "docker") && is_defined(),
         _ if !is_same_stack(owner, user) => false,
         Middleware => is_defined() && exports_middlewares(&owner.spec.labels, is_strict(state)),

@@ -10,7 +10,7 @@ use crate::gateway;
 
 /// The value that allows nothing.
 pub const NONE: &str = "none";
-/// The max number of different port ranges in one label. The data plane holds this many for each peer.
+/// The max number of different port ranges in one label. This is the data plane's capacity for each peer.
 pub const MAX_PORT_RANGES: usize = 16;
 const MAX_RULES_PER_LABEL: usize = 1024;
 /// The max length of a DNS name without the final dot (RFC 1035, 3.1).
@@ -75,7 +75,7 @@ pub fn check_service_names(text: &str) -> Result<(), String> {
     }
 }
 
-/// The full names that `name` can stand for in a label of an object in `stack`.
+/// The full names that `name` may refer to, when it appears in a label of an object in `stack`.
 pub fn full_names(name: &str, stack: &str) -> impl Iterator<Item = String> + use<> {
     let in_stack = (!stack.is_empty()).then(|| format!("{stack}_{name}"));
     [name.to_string()].into_iter().chain(in_stack)

@@ -12,15 +12,16 @@ use crate::state::{ClusterState, uses_ingress};
 
 /// The label that lists the networks which may connect. It can be set on a service or on the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
-/// A service with this label keeps its [`LABEL`] when a deployment omits it. `skep migrate` sets both labels.
+/// If a service has this label, an update that omits [`LABEL`] keeps the existing allow list. `skep migrate`
+/// sets both labels.
 pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
 /// The maximum number of networks in all labels together. The data plane can hold twice as many.
 const MAX_NETWORKS: usize = 65_536;
-/// The max total size of all copies of the default list, counted in networks. Nodes get one copy for each
-/// service that uses the list. At this limit, the message to a node is 20 MB. The maximum message size is 64
-/// MB.
+/// The max number of networks in all copies of the default list together. A node gets one copy for each
+/// service that uses the list. At this limit, the message to a node is 20 MB, well below the max message size
+/// of 64 MB.
 const MAX_DEFAULT_ENTRIES: usize = 1_000_000;
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the

@@ -30,7 +30,7 @@ pub fn count(state: &ClusterState) -> usize {
     shards.map(|shard| shard.bans.sorted.len()).sum()
 }
 
-/// All bans, in no useful order.
+/// All bans, in unspecified order.
 pub fn bans(state: &ClusterState) -> impl Iterator<Item = &Ban> {
     state.deny_list.values().flat_map(|shard| &shard.bans.sorted)
 }
@@ -56,8 +56,8 @@ pub fn trusted_proxies(state: &ClusterState) -> impl Iterator<Item = IpNet> {
     texts.filter_map(|text| Some(text.trim().parse::<Address>().ok()?.net().trunc()))
 }
 
-/// Returns a warning for each node and trusted proxy that overlaps one of the bans in `added`. Such clients stay
-/// allowed. `state` must already have these bans.
+/// Returns a warning for each node and trusted proxy that overlaps one of the bans in `added`, because bans
+/// do not apply to these clients. `state` must already contain the bans.
 pub fn exemption_warnings(state: &ClusterState, added: &[IpNet]) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_added = |ban: &Ban| added.contains(&ban.network.net());

@@ -14,7 +14,8 @@ use crate::labels;
 use crate::network::allow_list::AllowLists;
 use crate::state::{By, ClusterState, has_ended, networks_of};
 
-/// The service label that makes the service's rules only report violations.
+/// The service label that enables audit mode: violations of the service's rules are reported, but not
+/// blocked.
 pub const AUDIT_LABEL: &str = "skep.network.audit";
 /// The network label that isolates the stacks on the network: `on` or `audit`.
 pub const ISOLATE_LABEL: &str = "skep.network.isolate";
@@ -133,7 +134,7 @@ fn is_audited(spec: &ServiceSpec) -> bool {
     labels::flag(&spec.labels, AUDIT_LABEL) == Some(true)
 }
 
-/// A service's workload as other nodes need it, without the egress rules.
+/// A service's workload without the egress rules, for nodes that do not run its tasks.
 pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     WorkloadAssignment {
         name: spec.name.clone(),

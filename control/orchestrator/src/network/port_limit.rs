@@ -49,7 +49,8 @@ pub fn is_dynamic(port: &PortConfig) -> bool {
     port.publish_mode() == PublishMode::Host && port.published_port == 0
 }
 
-/// Gives dynamic ports the numbers that their node chose. `numbers` has one element for each host-mode port.
+/// Fills in the port numbers that the task's node chose for dynamic ports. `numbers` has one element for each
+/// host-mode port.
 pub fn fill_dynamic(ports: &mut [PortConfig], numbers: impl Iterator<Item = u32>) {
     let host_ports = ports
         .iter_mut()

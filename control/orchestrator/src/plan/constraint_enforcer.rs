@@ -54,9 +54,9 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
     }
 }
 
-/// Returns the spec to check the task against. This is normally the service's current spec, which can change
-/// without a new task. A task that still waits for an update is checked against its own spec, because the
-/// update replaces tasks at its own pace.
+/// Returns the spec to check the task against. This is normally the service's current spec, because some spec
+/// changes do not replace the task. A task that an update has yet to replace is checked against its own spec,
+/// so that evictions do not bypass the update's pace.
 fn effective_spec<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled = |service: &Service| {
         let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());

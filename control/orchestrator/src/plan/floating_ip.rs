@@ -94,8 +94,8 @@ fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
 }
 
 /// Balances the addresses over the nodes. An address moves if an eligible node has at least two fewer
-/// addresses than its current node. An address that has to move anyway is chosen first, then the newest
-/// address. Each move narrows the gap between two nodes, so the loop ends.
+/// addresses than its current node. The move with the largest gap goes first. Ties go to an address that has
+/// to move anyway, then to the newest address. Each move narrows a gap, so the loop ends.
 fn balance(ranked: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -151,8 +151,8 @@ impl Ranking<'_> {
     }
 
     /// Appends the remaining candidates to the ranking. Nodes that are eligible for first place come before
-    /// the others. Addresses with the same first node get different second nodes if possible, so that they
-    /// spread out when the first node dies.
+    /// the others. If possible, addresses with the same first owner get different second owners, so that they
+    /// fail over to different nodes.
     fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;

@@ -86,9 +86,9 @@ pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Op
     }
 }
 
-/// The end of the task's own restart delay, if the task ended while it was still waiting for it, for example
-/// because its image is missing. Its replacement is created only after that delay. Otherwise the slot would
-/// be retried without any pause.
+/// If the task ended during its own restart delay, for example because its image is missing, returns the end
+/// of that delay. The replacement is not created before this time. Otherwise the slot would be retried in a
+/// tight loop.
 pub fn delayed_until(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
     let was_waiting = reason == ReplaceReason::Ended && task.desired_state == TaskState::Ready as i32;
     task.start_not_before.filter(|at| was_waiting && *at > round.now)

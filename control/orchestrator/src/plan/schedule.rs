@@ -32,8 +32,8 @@ pub(super) fn schedule<'a>(
     if pending.is_empty() {
         return;
     }
-    // Schedule first the imported tasks that are pinned to their old nodes, so that other tasks do not take
-    // the resources there.
+    // Imported tasks that are pinned to their old nodes go first, so that other tasks do not take the
+    // resources of these nodes.
     let is_unpinned = |task: &Task| imported_services::pinned_node(round.state, task).is_none();
     pending.sort_by_cached_key(|t| (is_unpinned(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut loads = loads.updated(round.state);
@@ -92,8 +92,8 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
 }
 
 /// Fast path: tries to find nodes for `count` tasks without scanning all nodes. The best nodes are those on
-/// which the service has neither tasks nor recent failures. Such a node loses that advantage with its first
-/// task, so the least loaded of these nodes get one task each.
+/// which the service has no tasks and no recent failures. A node no longer qualifies once it gets a task, so
+/// each of the `count` least loaded of these nodes gets exactly one task.
 fn fast_path_nodes<'a>(
     state: &'a ClusterState,
     filters: &TaskFilters,

@@ -35,8 +35,8 @@ impl SkipCache {
         self.loads = self.loads.updated(state);
     }
 
-    /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now
-    /// on, even if other services have steps. A busy swarm never has an empty plan.
+    /// Records that `plan` was made from `state`. From now on, services without a step in the plan are
+    /// skipped. This does not wait for an empty plan, because a busy swarm never has one.
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
@@ -54,9 +54,9 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node's reservations must be added up again after this step, because the node may still be
-    /// overbooked. `constraint_enforcer.rs` adds them up only after a node has changed, and ignores the tasks
-    /// that the same round starts.
+    /// Whether a node may still be overbooked after this step, so that its reservations must be summed again.
+    /// `constraint_enforcer.rs` sums them only after a node has changed, and does not count the tasks that
+    /// start in the same round.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));

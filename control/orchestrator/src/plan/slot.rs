@@ -124,7 +124,8 @@ pub fn replace<'a>(
         round.wake_at(until);
         return;
     }
-    // Once the replacements have used up the restart attempts, waiting for another one would retry forever.
+    // Keep the old task on a drained node only while the restart policy allows another replacement. Otherwise
+    // failing replacements would be retried forever.
     let may_retry = || {
         slot.last()
             .is_some_and(|newest| restart::should_restart(newest, slot))

@@ -47,7 +47,8 @@ fn max_attempts(service: &Service) -> u64 {
 }
 
 /// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or
-/// is on a node that is down. If that node comes back, its first assignments make it stop the container.
+/// is on a node that is down. If that node comes back, it stops the container as soon as it receives its
+/// assignments.
 fn delete_removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()

@@ -117,7 +117,7 @@ impl<'a> Update<'a> {
     }
 
     /// Whether an update may make progress. A paused update resumes only when the spec changes again. A
-    /// completed update does not retry the slots that it gave up.
+    /// completed update does not retry the slots that it failed to update.
     fn may_proceed(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
@@ -264,9 +264,8 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether the slot is still waiting for a task to come up after an update has stopped its old task. That
-/// update may be an earlier one. Also true if the update's new task was lost with its node, and `task`
-/// replaces it.
+/// Whether the slot is still waiting for a task to come up, after this update or an earlier one stopped the
+/// slot's old task. Also true if the update's new task was lost with its node, and `task` replaces it.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     settled_at(task).is_none() && newest.is_some_and(|t| settled_at(t).is_none())

@@ -85,7 +85,7 @@ fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhas
         MovePhase::Copying => {
             let has_caught_up =
                 volume_move.source.is_ready && volume_move.target.is_ready && state.is_ready(&volume_move.to);
-            // Wait for running jobs, because a job would lose its work if it were stopped.
+            // Wait for running job tasks, because stopping them would lose their work.
             let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
             (is_over, MovePhase::Stopping)
         }

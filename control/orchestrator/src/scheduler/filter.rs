@@ -182,8 +182,9 @@ impl<'a> TaskFilters<'a> {
         penalty.copied().unwrap_or(0)
     }
 
-    /// Whether the task belongs to an update, and the node may have to fetch its local image first. With
-    /// `stop-first`, a failed transfer would leave the slot without a task.
+    /// Whether the task belongs to an update, and the node may have to fetch the task's local image first.
+    /// Such nodes are less preferred: with `stop-first`, a failed transfer would leave the slot without a
+    /// task.
     pub fn lacks_image(&self, node: &Node) -> bool {
         let image = self.task.spec.container.local_image.as_ref();
         self.task.update != 0 && image.is_some_and(|image| !image.nodes.contains(&node.id))

@@ -84,8 +84,8 @@ impl<'a> NodeInfo<'a> {
         }
     }
 
-    /// Undoes [`NodeInfo::add`]. Returns false if the result cannot be derived from the totals, for example
-    /// because another task may have the same port. The node's load must then be recomputed.
+    /// Undoes [`NodeInfo::add`]. Returns false if the totals do not hold enough information to do so. For
+    /// example, another task may hold the same host port. The caller must then recompute the node's load.
     pub(super) fn subtract(&mut self, task: &Task) -> bool {
         let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
         if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {

@@ -3,8 +3,9 @@
 //! Each reference in a service's spec is pinned to one revision. A new revision therefore replaces tasks like
 //! any other change of the spec, and a rollback restores the old revision.
 //!
-//! `docker stack deploy` sends all secrets and configs first, and then updates each service. Storing content
-//! changes no service, so that the new content and the new image arrive in one update.
+//! `docker stack deploy` sends all secrets and configs first, and then updates each service. Storing new
+//! content does not update any service by itself. A service thus gets its new content and its new image in a
+//! single update.
 
 use skep_model::*;
 
@@ -13,8 +14,8 @@ use crate::state::{By, ClusterState, has_ended};
 
 /// How long an old content is kept after it was replaced.
 pub const RETENTION: Nanos = 30 * 24 * 3600 * SECOND;
-/// Only this many old contents are kept for [`RETENTION`], because the managers hold them in memory. A content
-/// that a service or its rollback needs is kept regardless of this limit.
+/// The max number of old contents that are kept for [`RETENTION`]. The limit exists because the managers hold
+/// them in memory. A content that a service or its rollback needs is kept regardless of this limit.
 const MAX_OLD_CONTENTS: usize = 10;
 
 /// The revision of a secret or config in a task's spec. `None` if the spec does not refer to `id`.
@@ -34,14 +35,14 @@ pub fn pin(state: &ClusterState, old: Option<&Service>, spec: &mut ServiceSpec) 
     });
 }
 
-/// Pins references to expired or revoked contents to the current content. A rollback thus still restores the
-/// rest of the spec.
+/// If a reference points to expired or revoked content, points it to the current content instead. A rollback
+/// can then still restore the rest of the spec.
 pub fn replace_missing(state: &ClusterState, spec: &mut ServiceSpec) {
     set_revisions(state, spec, |_, _, revision| Some(revision));
 }
 
-/// Gives each reference the revision that `choose` returns, if that content exists, and else the current
-/// revision.
+/// Sets each reference to the revision that `choose` returns. Falls back to the current revision if that
+/// content does not exist.
 fn set_revisions(
     state: &ClusterState,
     spec: &mut ServiceSpec,

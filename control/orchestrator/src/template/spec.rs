@@ -48,8 +48,8 @@ pub fn expand_spec(spec: &ContainerSpec, values: &TemplateValues) -> Result<Cont
     Ok(spec)
 }
 
-/// Expands the templates of one spec, and limits how much larger their output may be in total. Each template
-/// also has its own limit.
+/// Expands the templates of one spec, and limits the total number of bytes that the expansion adds. Each
+/// template also has its own limit.
 struct Expander<'a> {
     values: &'a TemplateValues<'a>,
     /// The total growth of the expanded texts so far, in bytes.

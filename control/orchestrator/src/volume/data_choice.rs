@@ -63,8 +63,8 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The chosen node must be up. This choice discards the standby copy, which may be the only data
-            // that is reachable while that node is down.
+            // The chosen node must be up. This choice discards the standby copy, which may be the only
+            // reachable data while the chosen node is down.
             if !state.may_run(&choose.node_id) {
                 return Err(format!(
                     "node {reference} is down: start it first, or choose other data"

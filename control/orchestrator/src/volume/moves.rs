@@ -220,8 +220,8 @@ impl MoveGroup<'_> {
         {
             return Some(reason);
         }
-        // A directory with a record needs no service that lists it in `skep.volume.folders`. It had the label
-        // when it was moved before, and its services may be gone now.
+        // A directory that has a volume record may move even if no service lists it in `skep.volume.folders`.
+        // A service listed it during an earlier move, and may have been removed since.
         let is_unnamed = |volume: &&String| {
             bind_mounts::is_dir(volume) && local_volumes::record(self.state, self.node_id, volume).is_none()
         };
@@ -295,8 +295,8 @@ impl MoveGroup<'_> {
         let names = Vec::from_iter(self.volumes.iter().cloned());
         let on_target = users.group(&names);
         let mut on_target = on_target.tasks.iter().chain(&on_target.undeclared_users);
-        // A task on the target is no conflict if it is only waiting for one of these volumes to arrive. It
-        // has no data of that name there.
+        // A task on the target does not conflict if it is only waiting for one of these volumes to arrive,
+        // because it has no data of that name on the target.
         let is_waiting = |task: &Task| {
             let records = lookup::slot_volumes(state, task);
             !local_volumes::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)

@@ -1,6 +1,6 @@
 //! Reads and validates the label `skep.volume.folders`. The label names bind-mounted directories that hold a
-//! service's data. Such a directory counts as a local volume: the task stays with it, and `skep volume move`
-//! moves it. Also defines which directories belong to the system.
+//! service's data. Such a directory counts as a local volume: the task stays on the directory's node, and
+//! `skep volume move` can move the directory. Also defines which directories belong to the system.
 
 use skep_model::*;
 

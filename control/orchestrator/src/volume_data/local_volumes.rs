@@ -220,7 +220,7 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
-/// Returns those of the task's volumes whose names are not used by any other task of its service.
+/// Returns the task's volumes, except those whose name another task of the same service also uses.
 pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
         return BTreeSet::new();
@@ -295,9 +295,9 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     exclusions
 }
 
-/// Whether the task may run on the node with its data although that node does not meet all `constraints`.
-/// This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single
-/// node.
+/// Whether the task may run on the node that has its data, even though that node does not meet all
+/// `constraints`. This requires the label `skep.volume.unpin`. Also, every unmet constraint must name a
+/// single node.
 pub fn is_unpinned(
     state: &ClusterState,
     task: &Task,

@@ -34,7 +34,7 @@ pub struct Candidate {
     pub is_reversed: bool,
 }
 
-/// Whether eviction is needed. The threshold is below the limit, because flows end all the time, so even an
+/// Whether eviction is needed. The threshold is slightly below the limit. Flows end all the time, so even an
 /// overloaded table is rarely completely full.
 pub fn is_full(flows: usize, limit: usize) -> bool {
     flows >= limit - limit / 64
@@ -55,8 +55,8 @@ pub fn select_victims(candidates: Vec<Candidate>, waiting: &[FlowKey], limit: us
     evicted
 }
 
-/// Identifies a client: a container, an IPv4 address, or an IPv6 site (/48, RFC 6177). A site counts once,
-/// because it can use any number of addresses.
+/// Identifies a client: a container, an IPv4 address, or an IPv6 site (/48, RFC 6177). A site counts as one
+/// client, because it can use any number of addresses.
 fn client(flow: &Candidate) -> (u32, Address) {
     let key = &flow.key;
     if key.kind != FLOW_MESH {

@@ -13,7 +13,7 @@ use skep_ebpf_common::{
 use crate::core::backend_rows::{self, Candidate};
 
 /// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
-/// routes for as long as flow searches may still reach that node.
+/// routes for as long as flow searches may still visit it.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
 /// Returns the key of a flow's route, with `dedicated` unset. Returns `None` if a single forged packet could

@@ -13,8 +13,8 @@ use crate::tables::{IngressEntry, Tables};
 /// Assigns a placeholder to each dedicated floating IP. A placeholder is a link-local address that stands for
 /// the floating IP in the node's own traffic.
 ///
-/// Nodes with the same floating IPs compute the same result. Adding one changes an existing placeholder only
-/// on a hash collision.
+/// Nodes with the same floating IPs compute the same result. Adding a floating IP changes an existing
+/// placeholder only on a hash collision.
 pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let dedicated: BTreeSet<IpAddr> = ingress
         .iter()
@@ -27,7 +27,7 @@ pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
         // Fibonacci hashing gives adjacent addresses very different hashes.
         let hash = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
         let slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
-        // If no placeholder is free, local sockets reach the address like that of any other host.
+        // If no placeholder is free, local sockets treat the floating IP like any remote address.
         if let Some(slot) = slots.into_iter().find(|slot| taken.insert(*slot)) {
             let placeholder = u32::from(Ipv4Addr::from(PLACEHOLDERS)) + slot;
             found.insert(address, Ipv4Addr::from(placeholder));

@@ -56,8 +56,8 @@ content_maps!(contents);
 /// Computes the desired contents of the maps. `actual` has the endpoints that are in the kernel now. `macs`
 /// has the MAC addresses of the floating IPs' interfaces.
 ///
-/// A task that has left its service keeps the service's VIP while both exist, so that replies of draining
-/// flows are still translated.
+/// A task that has left its service keeps the service's VIP as long as the task and the service exist, so
+/// that replies of draining flows are still translated.
 pub fn contents(
     tables: &Tables,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
@@ -138,8 +138,8 @@ fn network_order(address: Ipv4Addr) -> u32 {
 }
 
 /// Builds the contents of `OWN_ADDRESSES`. The active node also has a floating IP on its uplink, so the
-/// floating IP's entry overrides an equal uplink address. If an interface is not in `macs`, it does not
-/// exist, and the node cannot become active for its floating IP.
+/// floating IP's entry overrides an equal uplink address. An interface that is missing from `macs` does not
+/// exist, so this node cannot become the active node of that interface's floating IP.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
         OWN_MULTIHOMED

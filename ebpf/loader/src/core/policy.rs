@@ -1,5 +1,5 @@
-//! Adds network policy to the contents of the maps. Only networks on which some endpoint has rules get entries,
-//! so other networks pay nothing.
+//! Adds network policy to the contents of the maps. Only networks on which some endpoint has rules get
+//! entries, so policy adds no overhead on other networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,8 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
     networks
 }
 
-/// Fills `contents.workloads`. Returns the identities of the services whose workloads only the kernel knows.
+/// Fills `contents.workloads`. Returns the identities of the services that are no longer in `policy`, but
+/// whose entries are kept from the kernel's map.
 fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> BTreeSet<u64> {
     let listed = policy.workloads.iter().map(|(&(network, ip), workload)| {
         let address = address(ip);
@@ -94,14 +95,14 @@ fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) 
     &retained - &known
 }
 
-/// Whether the endpoint is in the kernel already, and belongs to the same container there.
+/// Whether the kernel's map already has this endpoint, with the same kind, node and interface.
 fn is_same_endpoint(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> bool {
     let location = |endpoint: &EndpointValue| (endpoint.kind, endpoint.node, endpoint.ifindex);
     let desired = contents.endpoints.get(key).map(location);
     desired.is_some() && desired == actual.endpoints.get(key).map(location)
 }
 
-/// Whether a local container has run without policy at some time.
+/// Whether a local container was already running before policy applied to it.
 fn is_tracked_late(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> bool {
     let was_untracked = |endpoint: &EndpointValue| endpoint.flags & ENDPOINT_POLICY == 0;
     let was_late = actual
@@ -163,7 +164,7 @@ fn set_flags(contents: &mut Contents) {
 /// ports of the networks that contain it.
 fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks {
     let mut entries = EgressNetworks::new();
-    // The map's order puts each network before those that it contains.
+    // The map is sorted, so each network comes before its subnets.
     let mut ancestors: Vec<(u64, IpNet, PortSet)> = Vec::new();
     for (&(service, network), ports) in networks {
         ancestors.retain(|(other, outer, _)| *other == service && outer.contains(&network));
@@ -178,7 +179,7 @@ fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks
     entries
 }
 
-/// Ranges beyond [`MAX_PORT_RANGES`] are left out, and so stay closed.
+/// Only the first [`MAX_PORT_RANGES`] ranges are kept. The ports of further ranges stay closed.
 fn to_ports(set: &PortSet) -> Ports {
     let mut ranges = [PortRange::default(); MAX_PORT_RANGES];
     if set.contains(&PortRange::ALL) {
@@ -192,7 +193,8 @@ fn to_ports(set: &PortSet) -> Ports {
     Ports { ranges }
 }
 
-/// Whether the egress rule `internet` covers this address, provided that it is no address of the swarm.
+/// Whether the address is public. The egress rule `internet` covers all public addresses except the swarm's
+/// own.
 pub fn is_public(ip: std::net::IpAddr) -> bool {
     skep_ebpf_common::is_public(address(ip))
 }

@@ -23,9 +23,9 @@ pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
-/// Size of the table of flow routes, which lead to flows that are not on the node that their hash selects.
-/// Each such flow has up to five routes. Still, two routes per flow are enough: most flows need routes only
-/// after a service has grown a lot, and then the routes are spread over many nodes.
+/// Size of the table of flow routes, which locate flows that are not on the node that their hash selects.
+/// Each such flow has up to five routes in the swarm. Two slots per flow are still enough: most flows need
+/// routes only after a service has grown a lot, and then the routes are spread over many nodes.
 pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }

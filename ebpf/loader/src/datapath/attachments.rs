@@ -129,8 +129,8 @@ impl Datapath {
     ) -> Result<(), DatapathError> {
         let desired = self.desired_points(tables);
         if let Some(previous) = &self.previous {
-            // Until `open_gate`, the new programs pass every packet on. So attach them only to interfaces
-            // where an old program is there to handle it.
+            // Until `open_gate`, the new programs pass every packet to the next program. So attach them only
+            // to interfaces that still have an old program to handle the packets.
             let gated = desired.intersection(&previous.points).copied().collect();
             self.attach_all(gated, report);
             self.maps.open_gate()?;

@@ -36,7 +36,7 @@ impl Datapath {
         })
     }
 
-    /// Reads CLOCK_MONOTONIC in nanoseconds. [`Liveness::hold`] uses this clock.
+    /// Reads CLOCK_MONOTONIC in nanoseconds. [`Liveness::set_active_node`] uses this clock.
     ///
     /// # Errors
     /// When the clock cannot be read.
@@ -119,7 +119,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn set_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
-        // The programs ignore an entry's node if `updated_s` is old.
+        // The programs ignore the entry's `node` field if `updated_s` is old.
         let value = HolderValue {
             node: 0,
             updated_s: 0,

@@ -1,5 +1,5 @@
-//! Admits the addresses that DNS names in egress rules resolve to, and reads the counters of violated rules.
-//! `core/policy.rs` computes the other maps of network policy.
+//! Allows connections to the resolved addresses of DNS names in egress rules. Also reads the counters of rule
+//! violations. `core/policy.rs` computes the other maps of network policy.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,9 +15,9 @@ use crate::io::typed_map::{MapsError, insert, is_absent, open_pinned, remove};
 const RESOLVED: &str = "RESOLVED";
 const VIOLATIONS: &str = "VIOLATIONS";
 /// The max number of resolved addresses per service and address family. A container could otherwise fill the
-/// map through a wildcard.
+/// map by resolving many names that match a wildcard.
 const MAX_ADDRESSES: usize = 4096;
-/// How often expired addresses are removed, at most.
+/// The interval between routine removals of expired addresses.
 const SWEEP_INTERVAL_S: u32 = 600;
 
 /// A separate handle to the map of resolved addresses, so that a DNS response never waits for
@@ -31,8 +31,9 @@ pub struct ResolvedAddresses {
 }
 
 impl ResolvedAddresses {
-    /// Lets `service` connect to `ip` under the rule for the DNS `pattern`. Both are identities. The address
-    /// stays usable for `ttl_s`, and at least for an hour. `now` is [`Datapath::now`].
+    /// Lets `service` connect to `ip` under the rule for the DNS `pattern`. `service` and `pattern` are
+    /// identity hashes. The address stays usable for `ttl_s`, and at least for an hour. `now` is
+    /// [`Datapath::now`].
     ///
     /// # Errors
     /// When the map cannot be read or written.
@@ -78,8 +79,8 @@ impl ResolvedAddresses {
         Ok(insert(&mut self.map, RESOLVED, key, value)?)
     }
 
-    /// Removes the expired addresses. A service that has reached its limit also loses the quarter that
-    /// expires first. Open connections are not affected.
+    /// Removes the expired addresses. If a service has reached `MAX_ADDRESSES`, removes at least a quarter of
+    /// its addresses, starting with those that expire first. Open connections are not affected.
     fn sweep(&mut self, now_s: u32) -> Result<(), DatapathError> {
         let mut by_subject: BTreeMap<u64, Vec<(u32, EgressKey)>> = BTreeMap::new();
         for entry in self.map.iter() {

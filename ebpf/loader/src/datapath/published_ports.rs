@@ -31,8 +31,8 @@ impl Datapath {
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
-        // Take the record of what is written. If this sync fails, the record stays empty, and the next sync
-        // rewrites everything.
+        // Take the cached contents of the arrays. If this sync fails, the cache stays empty, and the next
+        // sync rewrites everything.
         let written = std::mem::take(&mut self.written);
         let mut slots = SlotAllocator::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {

@@ -23,7 +23,7 @@ const STAMP_PREFIX: &str = "build_";
 const TEMPORARY_PREFIX: &str = "lent_";
 
 /// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel
-/// clears it only when no handle is left.
+/// clears that map only when no handle or pin is left.
 const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
@@ -112,7 +112,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    // The kernel truncates map names, so a pinned map is recognized by its id. Only maps have uppercase names.
+    // The kernel truncates map names, so a pinned map is recognized by its id. Only the pins of maps have
+    // uppercase names.
     let map_pins = bpffs::list(pins)?.into_iter();
     let pinned: BTreeSet<u32> = map_pins
         .filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))

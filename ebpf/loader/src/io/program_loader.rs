@@ -114,8 +114,8 @@ pub struct Source<'a> {
     pub previous_flows: Option<&'a Path>,
 }
 
-/// Loads all programs except the IPv6 and socket programs. A kernel that refuses the socket programs can thus
-/// still forward packets.
+/// Loads all programs except the IPv6 and socket programs. The socket programs are loaded separately, so that
+/// a kernel that rejects them can still forward packets.
 pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
     let gated = u32::from(source.gated);
@@ -214,7 +214,7 @@ fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<()
     Ok(())
 }
 
-/// Loads the programs with one thread each, because the verifier takes about 50 ms on the calling thread.
+/// Loads each program on its own thread, because each load blocks for about 50 ms in the verifier.
 fn load_in_parallel(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
     let mut programs: BTreeMap<String, &mut aya::programs::Program> = object
         .programs_mut()

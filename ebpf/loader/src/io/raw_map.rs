@@ -87,7 +87,7 @@ struct Batch {
 }
 
 impl RawMap {
-    /// Opens a pinned map. Fails if its keys and values have other sizes than these.
+    /// Opens a pinned map. Fails if its keys and values do not have the given sizes.
     pub fn open(path: &Path, key_size: usize, value_size: usize) -> Result<Self, RawMapError> {
         let failed = |source| RawMapError::Open {
             path: path.to_path_buf(),

@@ -18,7 +18,8 @@ use crate::core::order_status::PendingChallenge;
 use crate::io::dns::{DnsClient, DnsError};
 use crate::io::dns_provider::{self, ProviderError};
 
-/// A pass starts no removal after this time, so that a provider that hangs cannot stall other orders.
+/// The time budget for removing records in one reconcile pass. Once it is used up, no further removal starts,
+/// so that a hanging provider cannot stall other orders.
 const CLEANUP_BUDGET: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +52,7 @@ pub struct DnsSolver<'a> {
 }
 
 impl DnsSolver<'_> {
-    /// Takes the next step towards visible records for an order's challenges.
+    /// Runs the next step in publishing the TXT records for an order's challenges.
     pub async fn prepare<'c>(
         &self,
         challenges: &'c [PendingChallenge],
@@ -141,7 +142,8 @@ impl DnsSolver<'_> {
         };
         let age_s = self.clock.now_s() - record.added_at.unwrap_or_default();
         if let Some(wait_s) = config.wait_s {
-            // Both times are rounded down, so an age of `wait_s` may be almost a second too early.
+            // Use `<=`, because both timestamps are rounded down to seconds. The real age may be almost a
+            // second less than `age_s`.
             return (age_s <= wait_s).then_some(Delay::Wait);
         }
         let checked = async {
@@ -151,7 +153,8 @@ impl DnsSolver<'_> {
         checked.await.err().map(|error| delay(age_s, &chain(&error)))
     }
 
-    /// Removes the records that no order in flight needs. If ordering is off or blocked, no order counts.
+    /// Removes the records that no in-flight order needs. If ordering is off or blocked, all records count as
+    /// unneeded.
     pub async fn clean_up(&self, state: &ClusterState, is_ordering: bool) {
         let orders = self.inventory.orders.iter();
         let in_flight = orders.filter(|order| is_ordering && order.progress.is_in_flight());

@@ -123,7 +123,7 @@ impl CertificateStore {
             .await
     }
 
-    /// Stores a TXT record before its provider gets it.
+    /// Stores a TXT record in the swarm. Call this before sending the record to the DNS provider.
     pub async fn create_record(&self, record: &DnsRecord) -> StoreResult {
         let name = object_name("gateway-record", &record.domain, record.value.as_bytes());
         let json = json!(record).to_string();

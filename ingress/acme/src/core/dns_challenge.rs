@@ -93,7 +93,7 @@ impl DnsChallenges {
         DnsChallenges::new(stored.collect())
     }
 
-    /// A domain has two secrets while its provider is replaced. The newer one counts.
+    /// A domain has two secrets while its provider is replaced. The newer secret wins.
     pub fn new(mut stored: Vec<StoredDnsChallenge>) -> DnsChallenges {
         stored.sort_by_key(|challenge| challenge.version);
         let by_domain = stored
@@ -107,10 +107,10 @@ impl DnsChallenges {
         suffixes(name).find_map(|domain| self.0.get(domain))
     }
 
-    /// Returns the Raft index at which a provider of one of these names was last set.
+    /// Returns the Raft index of the latest change to any DNS provider of these names.
     ///
-    /// An attempt stores this version to detect a later change. The index of the attempt's own result cannot
-    /// serve, because the user may replace the provider while the attempt runs.
+    /// An order or a failed removal stores this version, to detect a later change of provider. Comparing with
+    /// the Raft index of the stored result would miss a change that the user made during the attempt.
     pub fn version<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Option<u64> {
         let challenges = names.into_iter().filter_map(|name| self.find(name));
         challenges.map(|stored| stored.version).max()

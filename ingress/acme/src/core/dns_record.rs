@@ -1,5 +1,5 @@
 //! The TXT records of DNS challenges: how long an order waits for one, and when one is removed. A record is
-//! stored in the swarm before its provider gets it, so that any later leader can remove it.
+//! stored in the swarm before it is sent to the DNS provider, so that any later leader can remove it.
 
 use serde::{Deserialize, Serialize};
 use skep_model::PayloadSpec;
@@ -32,7 +32,7 @@ pub struct DnsRecord {
     pub removal_error: Option<String>,
     /// The earliest time for the next attempt to remove the record, in Unix seconds.
     pub remove_at: i64,
-    /// The [`DnsChallenges::version`] with which the removal failed.
+    /// The provider's [`DnsChallenges::version`] at the time of the failed removal.
     pub provider_version: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ pub struct StoredRecord {
     pub record: DnsRecord,
 }
 
-/// A request to a DNS provider. It concerns one value, because a name can have several.
+/// A request to a DNS provider. It affects a single TXT value, because one name can have several values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Add,
@@ -69,7 +69,7 @@ pub fn record_name(domain: &str) -> String {
     format!("_acme-challenge.{}", domain.strip_prefix("*.").unwrap_or(domain))
 }
 
-/// Decides how to go on with a record that is still not visible `age_s` seconds after it was added.
+/// Decides what to do about a record that is still not visible `age_s` seconds after it was added.
 pub fn delay(age_s: i64, reason: &str) -> Delay {
     match age_s {
         ..REPORT_DELAY => Delay::Wait,
@@ -82,7 +82,8 @@ pub fn delay(age_s: i64, reason: &str) -> Delay {
 }
 
 impl StoredRecord {
-    /// Whether a record without an order should be removed now. New credentials end the backoff.
+    /// Whether a record without an order should be removed now. A change of the provider's settings cancels
+    /// the backoff.
     pub fn is_removal_due(&self, challenges: &DnsChallenges, now: i64) -> bool {
         now >= self.record.remove_at
             || challenges.version([&self.record.domain]) != self.record.provider_version

@@ -2,8 +2,8 @@
 //! in a gateway router's `tls.domains` form one set. Without `tls.domains`, each name in the router's rule
 //! forms its own set.
 //!
-//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So
-//! another stack's failing names cannot make the order for that name fail.
+//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. A
+//! failing name in one stack therefore cannot fail another stack's order.
 //!
 //! A wildcard in the gateway's settings belongs to no stack. It forms its own set, and replaces the names
 //! that it covers.
@@ -32,7 +32,7 @@ pub struct DesiredCertificate {
 }
 
 impl DesiredCertificate {
-    /// Explains why the certificate cannot be ordered, if that is so. `port_error` comes from
+    /// Returns the reason why the certificate cannot be ordered, if any. `port_error` comes from
     /// [`super::settings::port_error`].
     pub fn blocker(&self, dns: &DnsChallenges, port_error: Option<&str>) -> Option<String> {
         let name = self.names.iter().find(|name| dns.find(name).is_none())?;
@@ -115,7 +115,8 @@ pub fn desired_certificates(table: &Table, dns: &DnsChallenges) -> Vec<DesiredCe
     let mut certificates = group_by_owner(&stacks);
     certificates.extend(wildcards.iter().map(|wildcard| DesiredCertificate {
         names: Names::from([wildcard.clone()]),
-        // No stack has an empty name, so the wildcards have their own share of the rate limit.
+        // Use the empty string as the owner. No stack has that name, so the wildcards get their own share of
+        // the rate limit.
         owners: BTreeSet::from([String::new()]),
     }));
     certificates

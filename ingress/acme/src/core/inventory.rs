@@ -40,8 +40,8 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Returns the certificates that can be parsed. Leaves out a certificate if another one covers its names
-    /// and expires later.
+    /// Returns the certificates that can be parsed. Omits a certificate if another certificate covers its
+    /// names and expires later.
     pub fn newest(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {

@@ -30,11 +30,12 @@ pub struct Progress {
     pub error: String,
     /// The earliest time for the next attempt, in Unix seconds.
     pub next_at: i64,
-    /// The names that the server rejected in the last attempt. Empty if the server named none. `None` if the
-    /// failure was not about names.
+    /// The names that the server rejected in the last attempt. Empty if the server did not say which names.
+    /// `None` if the failure was not about names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Names>,
-    /// The version of the names' DNS providers when the order was created. `None` if no name had one.
+    /// The version of the DNS providers for the order's names, at the time the order was created. `None` if
+    /// no name had a provider.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider_version: Option<u64>,
 }
@@ -79,8 +80,9 @@ impl Progress {
     }
 
     /// Splits a failed order for `names`, so that failing names do not block the others. Each rejected name
-    /// gets its own order and keeps its backoff. The rest is retried immediately. If the server did not say
-    /// which names it rejected, the set is halved. Returns an empty list if the order is not split.
+    /// gets its own order and keeps its backoff. The remaining names are retried immediately. If the server
+    /// did not say which names it rejected, the set is halved. Returns an empty list if the order is not
+    /// split.
     pub fn split(&self, names: &Names) -> Vec<(Names, Progress)> {
         let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER_FAILURES && !self.is_in_flight();
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {

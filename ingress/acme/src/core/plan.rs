@@ -219,9 +219,9 @@ impl<'s, 'a> Planner<'s, 'a> {
             || certificate.is_ok_and(|certificate| self.input.now < renew_at(certificate, window))
     }
 
-    /// Returns the orders to continue, and the orders to abandon. If a failed order was split into smaller
-    /// ones, those are kept and the original is abandoned. The original can still exist if the previous
-    /// leader did not remove it in time.
+    /// Returns the orders to continue, and the orders to abandon. If a failed order was split, the smaller
+    /// orders are kept and the original is abandoned. The original can still exist if the previous leader did
+    /// not remove it in time.
     fn partition_orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.input.inventory.orders.iter().collect();
         orders.sort_by_key(|order| (!order.progress.is_in_flight(), order.names.len(), &order.id));
@@ -245,8 +245,8 @@ impl<'s, 'a> Planner<'s, 'a> {
     }
 
     /// Whether an order is still needed. Once an order has been sent to the server, it continues while any of
-    /// its names is needed, which avoids a second order for those names. Before that, all its names must also
-    /// belong to the same desired certificate.
+    /// its names is needed, which avoids a second order for those names. An order that has not been sent is
+    /// needed only if all its names also belong to the same desired certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let index_of = |name: &String| self.desired_index.get(name.as_str());
         let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
@@ -279,8 +279,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         !self.is_covered(name, |stored| self.is_fresh(stored) && !is_unqueried(stored))
     }
 
-    /// Whether a certificate that Skep ordered can be removed: all gateways have better ones for its names,
-    /// or it has expired and its names are no longer needed.
+    /// Whether a certificate that Skep ordered can be removed: either all gateways have better certificates
+    /// for its names, or it has expired and its names are no longer needed.
     fn is_obsolete(&self, stored: &StoredCertificate) -> bool {
         let (Some(_), Ok(certificate)) = (&stored.acme, &stored.parsed) else {
             return false;

@@ -8,15 +8,14 @@ use super::domain_sets::DesiredCertificate;
 use super::inventory::{IMPORTED, Inventory};
 use super::names::Names;
 
-/// The short-term limit: a number of orders, and the seconds within which they may be sent.
+/// The short-term limit, as (max orders, window in seconds).
 const BURST_LIMIT: (usize, i64) = (20, 60);
-/// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt
-/// allows 300 in three hours.
+/// The long-term limit, as (max orders, window in seconds). Let's Encrypt allows 300 in three hours.
 const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
-/// For every this many orders that a stack sends, it must leave one order of [`SUSTAINED_LIMIT`] unused for
-/// other stacks. A single stack can thus send at most 200.
+/// For every `ORDERS_PER_RESERVE` orders that a stack sends, the stack must leave one order of
+/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus send at most 200.
 const ORDERS_PER_RESERVE: usize = 4;
-/// For each of its orders that yields no certificate, a stack must leave this many orders of
+/// For each order that yields no certificate, the order's stack must leave this many orders of
 /// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus fail at most 84 times.
 const RESERVE_PER_FAILURE: usize = 2;
 

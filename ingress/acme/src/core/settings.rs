@@ -18,7 +18,7 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 pub struct Server {
     /// The URL of the server's directory.
     pub url: String,
-    /// The contact address for the account. If empty, the server gets none.
+    /// The contact address for the account. If empty, no address is sent to the server.
     pub email: String,
     /// The root certificates (PEM) that verify the server's HTTPS certificate. If `None`, the host's roots
     /// are used.
@@ -78,8 +78,8 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
     })
 }
 
-/// Explains why names can be validated only through DNS, if that is so. An ACME server connects only to ports
-/// 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
+/// Returns an error message if the gateway does not publish port 80 or port 443. Names can then be validated
+/// only through DNS. An ACME server connects only to ports 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
 pub fn port_error(gateway: &Service) -> Option<String> {
     let port = [80, 443].into_iter().find(|port| !is_published(gateway, *port))?;
     Some(format!(

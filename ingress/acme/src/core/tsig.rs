@@ -1,7 +1,7 @@
 //! Reads a TSIG key from BIND's key file, and signs DNS messages with it (RFC 8945).
 //!
-//! hickory's own signer needs its DNSSEC feature, which would also change how the containers' DNS server
-//! parses messages.
+//! hickory's own signer is not used, because it needs the crate's DNSSEC feature. That feature would also
+//! change how the containers' DNS server parses messages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

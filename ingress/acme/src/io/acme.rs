@@ -84,7 +84,8 @@ pub struct ChallengeChoice<'a> {
 }
 
 impl ChallengeChoice<'_> {
-    /// The preferred type among those that the server offers. The error names the acceptable types.
+    /// Returns the preferred challenge type among those that the server offers. The error names the
+    /// acceptable types.
     fn choose(self, domain: &str, offered: &[Challenge]) -> Result<ChallengeType, &'static str> {
         let is_offered = |kind: &ChallengeType| offered.iter().any(|challenge| challenge.r#type == *kind);
         if self.dns.find(domain).is_some() {
@@ -181,7 +182,7 @@ impl Acme {
             .await
             .map_err(self.error_mapper("order a certificate"));
         // If the server refuses `replaces`, retry without it. Not every server supports renewal info (ARI),
-        // and none lets a certificate be replaced twice.
+        // and no server lets a certificate be replaced twice.
         if replaces.is_some()
             && placed
                 .as_ref()

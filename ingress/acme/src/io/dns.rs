@@ -56,7 +56,7 @@ pub enum DnsError {
 pub struct DnsClient(pub Vec<SocketAddr>);
 
 impl DnsClient {
-    /// A client of this resolver, or else of the host's resolvers.
+    /// Creates a client for the resolver at `address`, or for the host's resolvers if `address` is `None`.
     pub async fn resolver(address: Option<SocketAddr>) -> Result<DnsClient, DnsError> {
         if let Some(address) = address {
             return Ok(DnsClient(vec![address]));
@@ -102,7 +102,7 @@ impl DnsClient {
         Err(DnsError::NoZone(name.to_string()))
     }
 
-    /// Returns the end of the CNAME chain that starts at `start`, or `start` if it is no alias.
+    /// Returns the end of the CNAME chain that starts at `start`, or `start` if it has no CNAME record.
     pub async fn follow_cname(&self, start: &str) -> Result<String, DnsError> {
         let mut name = start.to_string();
         for _ in 0..=MAX_CNAMES {
@@ -128,7 +128,8 @@ impl DnsClient {
         if servers.is_empty() {
             return Err(DnsError::NoServer(name.to_string()));
         }
-        // Resolvers shuffle their answers. A fixed order keeps the stored error the same.
+        // Resolvers shuffle their answers. Sort the servers, so that the stored error message does not change
+        // between polls.
         servers.sort();
         for server in servers {
             let answers = self
@@ -173,7 +174,7 @@ fn relative(name: &Name) -> String {
     name.to_lowercase().to_ascii().trim_end_matches('.').to_string()
 }
 
-/// Sends a query by UDP. Falls back to TCP if that yields no complete response.
+/// Sends a query by UDP. Falls back to TCP if UDP yields no complete response.
 async fn exchange(server: SocketAddr, request: &Message) -> Result<Message, DnsError> {
     let bytes = request.to_vec()?;
     let by_udp = async {

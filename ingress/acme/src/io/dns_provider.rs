@@ -39,7 +39,8 @@ enum Cause {
     Timeout,
 }
 
-/// `now` is in Unix seconds. After an error, the provider may still have made the change.
+/// Adds or removes a TXT record. `now` is in Unix seconds. After an error, the provider may still have made
+/// the change.
 pub async fn apply(
     provider: &Provider,
     operation: Operation,

@@ -2,9 +2,10 @@
 //! vote, and how long their reports stay valid. `detector/timeout.rs` decides how long a node may be silent.
 //! All times are durations since an arbitrary fixed moment.
 //!
-//! A peer is *seen* when it first acknowledges a recent datagram from this node. That takes a round trip. So
-//! both sides treat a one-way link as broken, and a replayed datagram proves nothing. A peer is *suspected*
-//! when it has not been seen within its [`AdaptiveTimeout`]. Nodes report their suspects to each other.
+//! A peer is *seen* each time it acknowledges a new, recent datagram from this node. An acknowledgement needs
+//! a round trip, so both sides treat a one-way link as broken, and a replayed datagram proves nothing. A peer
+//! is *suspected* when it has not been seen within its [`AdaptiveTimeout`]. Nodes report their suspects to
+//! each other.
 //!
 //! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the
 //! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too.
@@ -22,10 +23,10 @@ use timeout::AdaptiveTimeout;
 
 /// The time between two rounds of probes.
 pub const INTERVAL: Duration = Duration::from_millis(100);
-/// The max age of a datagram whose acknowledgement still proves that the peer is alive.
+/// An acknowledgement proves that the peer is alive only if the acknowledged datagram is at most this old.
 const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
-/// The max age of the datagram that an incoming message acknowledges. If it is older, the message is ignored.
-/// Nodes that do not probe each other send only once per second.
+/// An incoming message is ignored if it acknowledges a datagram older than this. The limit allows for nodes
+/// that do not probe each other, which send only once per second.
 const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// If the detector is not called for longer than this, this node was stopped or starved of CPU. Silence
 /// during such a gap does not count against its peers.
@@ -33,8 +34,8 @@ pub const STARVED_AFTER: Duration = Duration::from_millis(250);
 /// How long an observer's list of suspects stays valid, if this node does not probe that observer. Observers
 /// repeat their lists every second.
 const REPORT_TTL: Duration = Duration::from_millis(2500);
-/// How long no packets may pass between two nodes before a path fault is reported. It allows for several lost
-/// datagrams.
+/// A path fault is reported when no packets have passed between two nodes for this long. The timeout allows
+/// for several lost datagrams.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's view of which peers are alive.
@@ -65,8 +66,8 @@ struct PeerState {
     acknowledged: u64,
     /// When the peer was last seen, or its timer was restarted.
     last_seen: Duration,
-    /// Whether `last_seen` is the time of a real acknowledgement. Only then is the time until the next one a
-    /// valid sample for the adaptive timeout.
+    /// Whether `last_seen` is the time of a real acknowledgement. If it is not, the interval until the next
+    /// acknowledgement is not a valid sample for the adaptive timeout.
     has_baseline: bool,
     timeout: AdaptiveTimeout,
     suspected: bool,
@@ -192,7 +193,7 @@ impl FailureDetector {
         (now.saturating_sub(*at) <= MAX_ACK_AGE).then_some(*at)
     }
 
-    /// Handles the envelope of an authenticated datagram. Returns whether the datagram is fresh: it is no
+    /// Handles the envelope of an authenticated datagram. Returns whether the datagram is fresh: it is not a
     /// duplicate, and acknowledges a recent datagram from this node.
     pub fn receive(&mut self, envelope: &Envelope, now: Duration) -> bool {
         self.detect_starvation(now);
@@ -208,9 +209,9 @@ impl FailureDetector {
             // The datagram is reordered, duplicated or replayed.
             Some(latest) if !restarted && envelope.sequence <= latest.sequence => return false,
             // Either the peer has restarted, or this is a replay from an earlier boot. Only a valid
-            // acknowledgement proves a restart. Without one, accept the new boot ID only if the peer is
-            // suspected or has never reported. Otherwise, two restarted nodes would wait for each other
-            // forever.
+            // acknowledgement proves a restart. But always requiring one would make two restarted nodes wait
+            // for each other forever. So the new boot ID is also accepted if the peer is suspected or has
+            // never reported.
             Some(_) if restarted && sent_at.is_none() && peer.report.is_some() && !peer.suspected => {
                 return false;
             }
@@ -228,7 +229,7 @@ impl FailureDetector {
             return false;
         };
         peer.last_ack = now;
-        // A repeated acknowledgement does not prove that the peer still receives.
+        // A repeated acknowledgement does not prove that the peer still receives this node's datagrams.
         let is_recent = now.saturating_sub(sent_at) <= MAX_LIVENESS_AGE;
         if envelope.ack_sequence > peer.acknowledged && is_recent {
             peer.acknowledged = envelope.ack_sequence;
@@ -325,7 +326,7 @@ impl FailureDetector {
         if peer.monitored && !peer.suspected {
             return Some(true);
         }
-        // No third node is alive to vote.
+        // No third node is alive to vote, so this node's suspicion is enough.
         if peer.monitored && self.peers.iter().all(|(other, it)| *other == index || !it.alive) {
             return Some(false);
         }
@@ -339,7 +340,7 @@ impl FailureDetector {
             voters += 1;
             agreeing += usize::from(report.contains(&index));
         }
-        // If no observer is reachable, this node is probably the isolated one.
+        // If no observer is reachable, this node is probably isolated itself, so it gives no verdict.
         (voters > 0).then_some(2 * agreeing <= voters)
     }
 

@@ -74,8 +74,7 @@ impl Hosts {
         &self.reported_up
     }
 
-    /// Returns the peers that are marked as dead and whose host has come up or gone down, each with whether
-    /// it is up now.
+    /// Returns `(peer, is_up)` for each peer that is marked as dead and whose host has come up or gone down.
     pub fn changes(&mut self, alive: &BTreeMap<u32, bool>, now: Duration) -> Vec<(u32, bool)> {
         self.replies.retain(|peer, _| alive.contains_key(peer));
         self.reported_up.retain(|peer| alive.get(peer) == Some(&false));

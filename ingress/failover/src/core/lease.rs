@@ -7,9 +7,9 @@
 //! The holder keeps sending claims to the *observers*, the nodes that vote on the address. An observer grants
 //! the address to one node at a time. A grant lasts for [`LEASE`] from the receipt of the claim. A node holds
 //! the address while it has unexpired grants from a majority of the observers. The holder counts its lease
-//! from the *sending* of its claims, and subtracts `MARGIN`. It therefore lets go before the grants expire,
-//! even if packets are lost or late. Any two majorities share an observer, so two nodes never hold the
-//! address at once. Clocks need not show the same time, but must run at the same speed.
+//! from the *sending* of its claims, and subtracts `MARGIN`. It therefore gives up the address before the
+//! grants expire, even if packets are lost or late. Any two majorities share an observer, so two nodes never
+//! hold the address at once. Clocks need not show the same time, but must run at the same speed.
 //!
 //! An observer forgets its grants when it restarts. For one lease period, it then accepts only renewals. The
 //! renewed grant must date from before the restart and must still be valid. A newly appointed observer also
@@ -125,8 +125,8 @@ impl Leases {
             .collect()
     }
 
-    /// Returns the addresses that have changed since the last call. Each comes with its holder, and with the
-    /// end of this node's lease if it has one.
+    /// Returns the addresses that have changed since the last call. Each entry has the address's holder, and
+    /// the time when this node's lease expires, if any.
     pub fn take_changed(&mut self) -> Vec<(u32, LeaseStatus, Option<Duration>)> {
         let changed = |(index, address): (&u32, &mut Address)| {
             let status = address.take_changed()?;

@@ -40,8 +40,7 @@ pub struct Envelope {
     pub ack_boot: u64,
     /// The sequence number of the latest datagram that the sender got from the receiver.
     pub ack_sequence: u64,
-    /// The delay between the arrival of the acknowledged datagram and the sending of this one, in
-    /// microseconds.
+    /// The time in microseconds from receiving the acknowledged datagram to sending this datagram.
     pub hold_us: u32,
 }
 

@@ -9,7 +9,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 /// A UDP socket that bypasses tokio's readiness cache. After a stall, timers fire before tokio has polled the
-/// kernel, so its socket would appear empty.
+/// kernel, so a tokio socket would appear empty.
 pub struct Datagrams {
     kernel: std::net::UdpSocket,
     runtime: UdpSocket,

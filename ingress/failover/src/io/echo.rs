@@ -1,10 +1,10 @@
 //! Checks whether the data plane of a silent node still works, by sending an echo packet (as in BFD) to its
 //! probe port. The node's eBPF program reflects the packet without the agent. On an interface without the
-//! program, the kernel sends "port unreachable" while the port is closed. Both count as a reply, which
-//! `core/host_liveness.rs` interprets.
+//! program, the kernel sends "port unreachable" while the port is closed. The reflected packet and the ICMP
+//! error both count as a reply. `core/host_liveness.rs` interprets the replies.
 //!
-//! Echo packets use a separate socket, because a pending ICMP error fails the socket's next call, even one
-//! for another host.
+//! Echo packets use a separate socket, because a pending ICMP error makes the next call on the socket fail,
+//! even if that call sends to another host.
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};

@@ -219,7 +219,7 @@ impl Prober {
         self.tick();
         self.node.poll(self.now, &mut self.environment);
         self.poll_echoes();
-        // Update the kernel before sending to the peers.
+        // Apply the events to the kernel before sending any datagrams to the peers.
         let events = self.node.take_events();
         for event in &events {
             self.handle_event(event);
@@ -273,7 +273,8 @@ impl Prober {
 
     /// Handles echo replies, and sends echo packets to silent peers to check whether their hosts are up.
     fn poll_echoes(&mut self) {
-        // Reading costs two system calls, and this function runs for every probe that arrives.
+        // Return early if no echo is pending or due. Reading the socket costs two system calls, and this
+        // function runs for every incoming probe.
         if !self.awaits_echoes && self.now < self.next_echo {
             return;
         }

@@ -57,7 +57,7 @@ pub fn should_compress(status: StatusCode, response: &HeaderMap) -> bool {
 }
 
 /// Returns the header changes for a response that passes [`should_compress`]. `Vary` is always set, because
-/// caches must know that other clients may get other bytes.
+/// caches must know that the encoding depends on the client.
 pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
     if !list_values(response, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {

@@ -36,7 +36,7 @@ impl DenyList {
 #[derive(Debug, Default)]
 struct NetworkSet {
     networks: HashSet<IpNet>,
-    /// The prefix lengths that the set has ever had.
+    /// The prefix lengths of all networks that were ever added to the set.
     lengths: BTreeSet<u8>,
 }
 

@@ -1,5 +1,5 @@
-//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. A
-//! client that uses no more than its share of the limit loses nothing.
+//! Chooses what to evict when the gateway is full: the connections and requests that have been idle longest.
+//! Nothing is evicted from a client that stays within its share of the limit.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -75,7 +75,8 @@ pub fn set_forwarding_headers(headers: &mut HeaderMap, origin: &Origin<'_>) {
         headers.insert(REAL_IP, origin.peer.clone());
     }
     if !headers.contains_key(FORWARDED_PROTO) {
-        // "ws" and "wss" are what Traefik writes, so applications behind it know them.
+        // Use "ws" and "wss" for WebSockets, as Traefik does. Applications that ran behind Traefik know these
+        // values.
         let scheme = match (origin.is_tls, is_websocket(headers)) {
             (true, false) => "https",
             (false, false) => "http",
@@ -110,7 +111,8 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
     if !is_trusted(peer) {
         return peer;
     }
-    // A proxy may add a line of its own after the client's lines, and those may hold any bytes.
+    // Read all header lines as raw bytes, last line first. A proxy may append its own line, and the client's
+    // earlier lines may contain arbitrary bytes.
     let lines = headers.get_all(FORWARDED_FOR).iter().rev();
     let mut client = peer;
     for hop in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
@@ -153,7 +155,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
                 b"close" => closes = true,
                 b"upgrade" => upgrades = true,
                 b"host" | b"content-length" | b"transfer-encoding" | b"keep-alive" | b"" => {}
-                // A proxy may pass this option on, and the client could then remove its own address.
+                // Never remove `X-Forwarded-For`. If a proxy in front forwards this `Connection` option, the
+                // client could use it to hide its own address.
                 b"x-forwarded-for" => {}
                 name => named.extend(HeaderName::from_bytes(name)),
             }
@@ -181,7 +184,7 @@ pub fn join_cookies(headers: &mut HeaderMap) {
         .map(HeaderValue::as_bytes)
         .filter(|line| !line.is_empty())
         .collect();
-    // Valid values stay valid when they are joined.
+    // This cannot fail, because joining valid header values yields a valid value.
     if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
         headers.insert(COOKIE, joined);
     }

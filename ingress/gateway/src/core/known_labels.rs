@@ -88,7 +88,7 @@ pub fn nearest(key: &str) -> Option<String> {
     let known = LABELS
         .iter()
         .filter(|label| !label.key.contains("**") && label.support != Support::V1);
-    // Prefer keys with the same last part, because users more often forget a part in the middle.
+    // Prefer keys with the same last component, because users more often omit a component in the middle.
     let last = |key: &str| key.rsplit('.').next().map(str::to_string);
     let weight = |key| distance(&kind, key) + if last(key) == last(&kind) { 0 } else { 3 };
     let label = known.min_by_key(|label| weight(label.key))?;

@@ -161,8 +161,8 @@ fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     }
 }
 
-/// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding its neighbours could turn
-/// such a `%` into an escape: `/%%32%65`.
+/// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding the bytes after such a `%`
+/// could create a new escape: `/%%32%65` would become `/%2e`.
 fn has_invalid_escape(mut path: &[u8]) -> bool {
     while let Some((byte, length)) = first_byte(path) {
         if byte == b'%' && length == 1 {

@@ -8,7 +8,7 @@ use ppp::{v1, v2};
 pub const MAX_LEN: usize = 4096;
 const V1_PREFIX: &[u8] = b"PROXY ";
 const V1_MAX_LEN: usize = 107;
-/// The length of the fixed part of a version 2 header. That part ends with the length of the rest.
+/// The length of the fixed part of a version 2 header. Its last field is the length of the variable part.
 const V2_FIXED_LEN: usize = 16;
 
 /// The meaning of a connection's first bytes.

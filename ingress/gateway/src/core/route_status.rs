@@ -33,7 +33,7 @@ pub struct RouterRow {
     /// serve such a router.
     pub implied: bool,
     pub middlewares: Vec<String>,
-    /// One of `serves`, `closed: REASON` (the router responds with 503) and `not served: REASON` (the router
+    /// One of `serves`, `closed: REASON` (the router responds with 503) or `not served: REASON` (the router
     /// takes no requests).
     pub state: String,
 }

@@ -72,8 +72,8 @@ impl Rule {
             ))
         };
         let tree = parse(text).unwrap_or_else(|| {
-            // The rule does not parse, so keep those of its `&&` terms that do. That is safe only if the rule
-            // has no `||` or `!`.
+            // The rule does not parse, so split it at `&&` and keep the terms that parse. This is safe only
+            // if the rule has no `||` or `!`.
             let parts = (!text.contains(['|', '!'])).then(|| text.split("&&").filter_map(parse).collect());
             Node::All(parts.unwrap_or_default())
         });

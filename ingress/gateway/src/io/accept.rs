@@ -26,8 +26,8 @@ use super::proxy_protocol::read_client;
 use super::state::Gateway;
 use super::tls;
 
-/// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a
-/// round-trip time of 100 ms.
+/// How many body bytes an HTTP/2 client may send ahead of the task's reads (the stream's flow-control
+/// window). This allows 80 Mbit/s at a round-trip time of 100 ms.
 const STREAM_WINDOW_SIZE: u32 = 1 << 20;
 /// How many response bytes an HTTP/2 stream buffers while its client is not reading.
 const MAX_SEND_BUFFER_SIZE: usize = 128 * 1024;

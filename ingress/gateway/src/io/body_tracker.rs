@@ -20,7 +20,7 @@ use super::memory_budget::{MemoryAccount, Reservation};
 /// The maximum memory that a stuck body uses, in bytes. It covers nine 64 KiB chunks in pingora's queues,
 /// copies of four of these chunks, and the receive buffer of the socket that the body comes from.
 const MAX_BACKLOG: u64 = 1280 * 1024;
-/// The size from which a chunk counts as bulk data. More data probably follows such a chunk, so memory is
+/// A chunk of at least this size counts as bulk data. More data probably follows such a chunk, so memory is
 /// reserved immediately.
 const BULK_CHUNK_SIZE: usize = 16 * 1024;
 
@@ -118,8 +118,8 @@ impl BodyTracker {
                 backlog.take_if(|load| load.bytes != bytes);
                 backlog.get_or_insert_with(|| self.account.reserve(bytes));
             } else {
-                // Yield once. An HTTP/2 connection sends from a separate async task, which is already ahead
-                // in the thread's run queue.
+                // Yield once, so that the chunk can be sent before the body counts as stuck. An HTTP/2
+                // connection sends from a separate async task, which is already in the thread's run queue.
                 has_yielded = true;
                 context.waker().wake_by_ref();
             }

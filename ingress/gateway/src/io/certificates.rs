@@ -69,8 +69,8 @@ impl Certificates {
         (certificates, problems)
     }
 
-    /// Removes the names whose certificates have all expired, if a valid wildcard covers them. Such a name is
-    /// not ordered again.
+    /// Removes the names whose certificates have all expired, if a valid wildcard covers them. No new
+    /// certificate is ordered for such a name, so the wildcard must be used.
     fn remove_superseded(&mut self, now: i64) {
         let is_valid = |name: &str| {
             self.by_name

@@ -166,9 +166,8 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + idle_timeout);
     }
 
-    /// Waits until the deadline `at`. To avoid resetting the timer for every request, it is reset at once
-    /// only if the deadline has moved earlier. If the deadline has moved later, the timer is reset when it
-    /// fires.
+    /// Waits until the deadline `at`. The timer is reset at once only if the deadline has moved earlier. If
+    /// the deadline has moved later, the timer is reset when it fires. This avoids a reset for every request.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer

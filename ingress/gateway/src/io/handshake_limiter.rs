@@ -1,5 +1,6 @@
 //! Shares CPU time fairly among the TLS handshakes of different clients. Each handshake costs a key exchange
-//! and a signature. Without this, a new client would wait behind all the handshakes of one greedy client.
+//! and a signature. Without this limiter, a new client would wait behind all the handshakes of one greedy
+//! client.
 
 use std::future::poll_fn;
 use std::num::NonZero;

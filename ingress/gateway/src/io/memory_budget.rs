@@ -18,8 +18,8 @@ use tracing::warn;
 use crate::core::eviction::{self, Consumer};
 
 const SHARDS: usize = 64;
-/// Each eviction frees extra memory: the budget's size divided by this number. That makes evictions less
-/// frequent, which matters because each one scans all accounts.
+/// Each eviction frees an extra `size / HEADROOM_DIVISOR` bytes of the budget. This makes evictions less
+/// frequent, which matters because each eviction scans all accounts.
 const HEADROOM_DIVISOR: u64 = 32;
 /// The minimum time between two warnings in the log.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);

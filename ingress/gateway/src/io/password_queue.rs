@@ -1,9 +1,9 @@
 //! The queue for checking passwords. A bcrypt hash takes up to half a second, so each core checks only one
 //! password at a time.
 //!
-//! Each client has at most one check in the shared queue, and its other checks wait behind that one. Clients
-//! that recently sent a wrong password share half of the cores. A new client therefore waits for about one
-//! check, however many addresses are guessing passwords.
+//! Each client has at most one check in the shared queue, and its other checks wait in a per-client queue.
+//! Clients that recently sent a wrong password share half of the cores. A new client therefore waits for
+//! about one check, no matter how many addresses are guessing passwords.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

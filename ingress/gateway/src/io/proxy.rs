@@ -170,8 +170,8 @@ impl ProxyHttp for Proxy {
             .is_some_and(|response| !response.status.is_informational());
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
-        // The task has not processed the request if it says so (HTTP/2), or if the TCP counters show that the
-        // request never arrived.
+        // The request is known to be unprocessed if the task says so (HTTP/2), or if the TCP counters show
+        // that the request never arrived.
         let is_unprocessed = error.retry == RetryType::Decided(true)
             || ctx.sent.take().is_some_and(|sent| sent.is_undelivered());
         let may_repeat = is_unprocessed || session.req_header().method.is_idempotent();

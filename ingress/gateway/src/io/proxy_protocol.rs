@@ -27,8 +27,8 @@ pub async fn read_client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     }
 }
 
-/// Reports an incomplete header as `WouldBlock`, so that tokio waits for more bytes although the socket is
-/// readable.
+/// Reports an incomplete header as `WouldBlock`, so that tokio waits for more bytes. The peeked bytes alone
+/// would keep the socket readable.
 fn peek(stream: &TcpStream) -> io::Result<Preamble> {
     let mut buffer = [0; MAX_LEN];
     let (len, _) = recv(stream, &mut buffer[..], RecvFlags::PEEK)?;

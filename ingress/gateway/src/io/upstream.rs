@@ -21,9 +21,9 @@ use crate::feed::{Backend, Feed};
 
 /// How long a task is avoided after it refused a connection.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);
-/// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5
-/// s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is
-/// just closing; see [`super::upstream_connections`].
+/// The idle timeout for connections to tasks. It is shorter than the idle timeouts of common servers (2 s in
+/// gunicorn, 5 s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that
+/// the task is just closing; see [`super::upstream_connections`].
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of streams on one HTTP/2 connection to a task.
 const MAX_STREAMS: usize = 100;
@@ -123,8 +123,8 @@ impl Tasks {
                 .then(|| task.open_requests.load(Ordering::Relaxed))
         };
         let chosen = load_balancing::choose(target.backends.len(), rand::random(), load)?;
-        // If every task was to be avoided, `choose` may have picked one that is gone or already tried. So
-        // take the first usable task from that position on.
+        // If no task was eligible, `choose` may have picked a task that is gone or already tried. So take the
+        // first usable task from that position on.
         let candidates = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
         let mut candidates = candidates.filter_map(|backend| Some((task_of(backend)?, backend)));
         let (task, backend) = candidates.find(|(task, _)| !is_tried(task))?;
@@ -197,7 +197,7 @@ impl ActiveRequest {
         has_memory_limit: bool,
     ) -> Box<HttpPeer> {
         let is_tls = scheme == Scheme::Https;
-        // pingora needs a server name for TLS. An IP address is not sent to the task as SNI.
+        // pingora needs a server name for TLS. Use the IP address, so that no SNI is sent to the task.
         let name = if is_tls {
             address.ip().to_string()
         } else {

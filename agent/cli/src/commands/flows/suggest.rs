@@ -9,7 +9,7 @@ use skep_orchestrator::gateway;
 use skep_orchestrator::labels::policy_rules::{MAX_PORT_RANGES, NONE};
 use skep_orchestrator::network::policy::AUDIT_LABEL;
 
-/// The first port that Linux gives to clients by default.
+/// The start of Linux's default ephemeral port range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// The ports of each peer. A port is `None` for a protocol without ports.
@@ -57,8 +57,8 @@ impl Suggestions {
         }
     }
 
-    /// Formats the labels for a stack file, for all services or only for `service`. They are in audit mode,
-    /// because a rare connection may not have occurred.
+    /// Formats the labels for a stack file, for all services or only for `service`. The labels use audit
+    /// mode, because the observation may have missed a rare connection.
     pub fn format(&self, service: Option<&str>) -> String {
         let chosen = self
             .0
@@ -79,8 +79,8 @@ impl Suggestions {
     }
 }
 
-/// Whether the packets go from the client to the server. Only the ports show this for a connection that was
-/// already open.
+/// Whether the packets go from the client to the server. If the connection was already open, the direction is
+/// inferred from the port numbers.
 fn is_request(flow: &Flow) -> bool {
     flow.opens || (flow.from.port >= FIRST_EPHEMERAL_PORT && flow.to.port < FIRST_EPHEMERAL_PORT)
 }
@@ -94,8 +94,8 @@ fn container_name(end: &FlowEnd) -> Option<String> {
     }
 }
 
-/// The entry of an egress rule for this end. `None` for containers and the node's DNS server, which need no
-/// such rule.
+/// Returns the egress rule entry for this endpoint, or `None` if it needs no rule. The node's DNS server
+/// needs none, and neither do containers other than the gateway.
 fn destination(end: &FlowEnd) -> Option<String> {
     if let Some(name) = container_name(end) {
         return (name == gateway::NAME).then_some(name);
@@ -106,7 +106,8 @@ fn destination(end: &FlowEnd) -> Option<String> {
     }
     Some(match end.name.as_str() {
         name if name.contains('.') => name.to_string(),
-        // The name was resolved before the observation began, and its addresses may change.
+        // The DNS name is unknown, because it was resolved before the observation began. Its addresses may
+        // change, so suggest `internet` instead of this address.
         _ if is_public(address) && end.node.is_empty() => "internet".to_string(),
         _ => address.to_string(),
     })

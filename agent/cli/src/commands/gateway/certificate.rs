@@ -96,8 +96,8 @@ fn has_expired(certificate: &Certificate) -> bool {
     certificate.not_after <= Timestamp::now().as_second()
 }
 
-/// Stores the certificate, and then removes those that it replaces. Gateways see the changes in this order,
-/// so they always have a certificate.
+/// Stores the certificate, and then removes the certificates that it replaces. Gateways see the changes in
+/// this order, so they always have a certificate.
 async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     let before = find_secrets(name, &[CERTIFICATE_LABEL]).await?;
     let secret = object_name("gateway", name, pem.as_bytes());

@@ -169,7 +169,7 @@ async fn set(options: SetOptions) -> anyhow::Result<()> {
         follow_cname: options.follow_cname,
     };
     let before = find_secrets(domain, &[DNS_CHALLENGE_LABEL]).await?;
-    // A name that is derived from the content would reveal a hash of the credentials.
+    // Use a random name. A name derived from the content would reveal a hash of the credentials.
     let nonce: [u8; 8] = rand::random();
     let spec = json!({
         "Name": object_name("gateway-dns", domain, &nonce),

@@ -32,7 +32,8 @@ pub fn complete_settings(settings: &mut Labels, config: &GatewayConfig) -> anyho
 }
 
 /// Checks that a constraint is set if one is needed. Swarms with several Traefik instances use a label to
-/// select the instance that serves a service. Serving all of these services could expose a private one.
+/// select the instance that serves a service. Without a constraint, the gateway would serve the services of
+/// all instances, and could expose a private service.
 ///
 /// # Errors
 /// Services have different values of that label, and no constraint is set.

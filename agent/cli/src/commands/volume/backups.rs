@@ -110,7 +110,7 @@ pub fn find_by_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<
 /// Returns the backups of the volume `id`, oldest first. Backups with a future timestamp are omitted.
 ///
 /// Backups from another swarm are included only if they are older than this swarm's first backup of the
-/// volume. That omits backups made by a swarm that was restored only as a test.
+/// volume. This rule excludes backups from a copy of the swarm that was restored only as a test.
 pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
     let mut matching: Vec<&Backup> = oldest_first

@@ -176,7 +176,8 @@ pub fn format_jobs(rows: Vec<JobRow>) -> String {
     output.to_string()
 }
 
-/// Cancels the open jobs on this volume, or all of them. Returns whether there were any.
+/// Cancels the unfinished jobs of `volume`, or of all volumes if it is `None`. Returns whether there were
+/// any.
 pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     let mut rows = fetch_all().await?;
     rows.retain(|row| {

@@ -57,8 +57,8 @@ enum RepositoryCommand {
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
     let before: Option<RepositoryInfo> = request(Request::Repository).await?;
-    // Give up the current repository only if the user has confirmed its password. Otherwise the swarm may
-    // hold the only key to its backups.
+    // Allow removing or replacing the current repository only if the user has confirmed its password.
+    // Otherwise the swarm may hold the only key to its backups.
     let may_leave = before
         .as_ref()
         .is_none_or(|repository| repository.is_password_confirmed);

@@ -49,7 +49,8 @@ pub fn translate(cx: &mut Context, image: String) -> ContainerSpec {
         stop_grace_period: service.stop_grace_period.map(|period| period.0),
         healthcheck: match &service.healthcheck {
             Some(check) => Some(healthcheck(check)),
-            // The image's check is usually for its server, so the swarm would kill a migration as unhealthy.
+            // Disable the image's health check for an awaited job, such as a database migration. That check
+            // usually probes a server, so the swarm would kill the job as unhealthy.
             None => is_awaited(cx).then(disabled_healthcheck),
         },
         hosts: hosts(cx),
@@ -111,7 +112,8 @@ fn hosts(cx: &Context) -> Vec<String> {
     let hosts: Vec<String> = entries
         .map(|(name, address)| format!("{address} {name}"))
         .collect();
-    // Compose sorts the entries, and `docker stack deploy` does not.
+    // Keep the existing order if the entries are the same. Compose sorts them and `docker stack deploy` does
+    // not, so the order alone could cause an update.
     let existing = cx.existing.map(|spec| &spec.task.container.hosts);
     let is_same = |existing: &&Vec<String>| BTreeSet::from_iter(*existing) == BTreeSet::from_iter(&hosts);
     existing.filter(is_same).cloned().unwrap_or(hosts)

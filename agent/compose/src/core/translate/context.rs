@@ -10,9 +10,10 @@ use crate::core::swarm::Swarm;
 
 /// The host on which the command runs.
 pub trait Client {
-    /// Whether the manager is another host, which does not have the project's files.
+    /// Whether the manager is on another host, and so does not have the project's files.
     fn is_remote(&self) -> bool;
-    /// Whether the file names this bind mount's source relative to the project or the home directory.
+    /// Whether the Compose file gives this bind mount's source as a path relative to the project or the home
+    /// directory.
     fn is_relative(&self, service: &str, target: &str) -> bool;
     fn inspect(&self, path: &str) -> FileInfo;
     fn read(&self, path: &str) -> anyhow::Result<Vec<u8>>;
@@ -78,7 +79,7 @@ impl Context<'_> {
 
 const PIN_PREFIX: &str = "node.hostname==";
 
-/// Restricts the service to one node. Returns the constraint, unless the service had it already.
+/// Restricts the service to one node. Returns the added constraint, or `None` if the service already had it.
 pub fn pin_to(spec: &mut ServiceSpec, node: &str) -> Option<String> {
     let constraint = format!("{PIN_PREFIX}{node}");
     let constraints = &mut spec.task.placement.get_or_insert_default().constraints;

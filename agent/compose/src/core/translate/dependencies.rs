@@ -1,4 +1,5 @@
-//! Translates `depends_on`. Dependencies order only a deployment. The swarm replaces a dead task at once.
+//! Translates `depends_on`. Dependencies affect only the order of a deployment. The swarm ignores them when
+//! it replaces a dead task.
 
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 
@@ -22,7 +23,7 @@ pub fn sorted<'a>(project: &'a Project, report: &mut Report) -> Vec<(&'a String,
     sorted
 }
 
-/// Whether another service waits for this one to complete, which makes it a job.
+/// Whether another service waits for this service to complete. An awaited service is deployed as a job.
 pub fn is_awaited(cx: &Context) -> bool {
     let services = cx.project.services.values();
     services
@@ -33,7 +34,7 @@ pub fn is_awaited(cx: &Context) -> bool {
 pub fn of_service(cx: &mut Context) -> Vec<(String, Condition)> {
     let mut dependencies = Vec::new();
     for (key, dependency) in &cx.service.depends_on {
-        // Compose refuses a missing dependency, unless it has `required: false`.
+        // A missing dependency must have `required: false`, because Compose refuses it otherwise.
         let Some(other) = cx.project.services.get(key) else {
             continue;
         };
@@ -45,7 +46,7 @@ pub fn of_service(cx: &mut Context) -> Vec<(String, Condition)> {
                 "a deployment cannot wait for a service that has a schedule",
             );
         }
-        // Compose sets `restart` for every link.
+        // Do not warn if the service has `links`, because Compose itself sets `restart` for every link.
         if dependency.restart && cx.service.links.is_empty() {
             cx.warn(
                 &path,

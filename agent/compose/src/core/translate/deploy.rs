@@ -44,7 +44,7 @@ pub fn restart(cx: &mut Context) -> Option<RestartPolicy> {
     }
     let (name, attempts) = service.restart.split_once(':').unwrap_or((&service.restart, "0"));
     let (condition, max_attempts) = match (name, attempts.parse()) {
-        // As in Compose, a migration that fails is not repeated.
+        // As in Compose, an awaited job, such as a database migration, is not restarted if it fails.
         ("", _) if is_awaited(cx) => (RestartCondition::None, 0),
         ("", _) => return None,
         ("no", _) => (RestartCondition::None, 0),

@@ -1,11 +1,13 @@
-//! Lifts Traefik's and Skep's labels from the containers, where Compose users write them, to the service.
+//! Turns Traefik's and Skep's container labels into service labels. Compose users write these labels on the
+//! container.
 
 use skep_model::ServiceSpec;
 use skep_orchestrator::labels::{Entry, Scope};
 
 use super::context::Context;
 
-/// Copies Traefik's labels, and moves those of Skep's labels that belong on a service. `deploy.labels` wins.
+/// Copies Traefik's labels to the service, and moves Skep's service-level labels there. `deploy.labels` takes
+/// precedence.
 pub fn lift(cx: &mut Context, spec: &mut ServiceSpec) {
     for (key, value) in &cx.service.labels {
         let fits = |scope| Entry { scope, key, value }.check_key().is_ok();

@@ -1,7 +1,8 @@
 //! Translates `volumes`, `tmpfs` and `shm_size`.
 //!
-//! A relative bind mount names files of the host on which the command runs. If that host is the manager, the
-//! service is pinned to it. Otherwise a small read-only file becomes a config, and the rest is refused.
+//! A relative bind mount refers to files on the host that runs the command. If that host is the manager, the
+//! service is pinned to it. Otherwise a small read-only file becomes a config, and any other relative mount
+//! is refused.
 
 use anyhow::bail;
 use skep_model::*;
@@ -51,7 +52,8 @@ pub fn attach(cx: &mut Context, spec: &mut ServiceSpec) {
     }
 }
 
-/// Pins the service to this host, unless an earlier deployment has left data in the files of another host.
+/// Pins the service to this host. Reports an error if the deployed service is pinned to another host, and has
+/// a writable bind mount there.
 fn pin(cx: &mut Context, spec: &mut ServiceSpec) {
     let node = &cx.swarm.node;
     let is_written = |mount: &Mount| mount.kind() == MountKind::Bind && !mount.read_only;
@@ -113,8 +115,8 @@ fn bind_options(cx: &mut Context, mount: &project::Mount, is_relative: bool) -> 
             format!("{} is not relabelled for SELinux", mount.source),
         );
     }
-    // Compose creates a missing source, and Swarm does not. A service that says where it runs was written for
-    // a swarm, so an absolute path may well exist on its nodes.
+    // Compose creates a missing source directory, and Swarm does not. A service with constraints, a mode or a
+    // replica count was written for a swarm. Its absolute paths refer to the swarm's nodes, not to this host.
     let deploy = &cx.service.deploy;
     let is_placed =
         !deploy.placement.constraints.is_empty() || !deploy.mode.is_empty() || deploy.replicas.is_some();

@@ -114,7 +114,7 @@ fn request(cx: &Context, network: &project::Network) -> Result<NetworkRequest, S
             network.driver
         ));
     }
-    // Some of these options restrict access, so they must not be dropped.
+    // Refuse bridge options instead of ignoring them, because some of them restrict access.
     let mut options = network.driver_opts.keys();
     if let Some(option) = options.find(|key| key.starts_with("com.docker.network.bridge.")) {
         return Err(format!(
@@ -143,7 +143,7 @@ fn request(cx: &Context, network: &project::Network) -> Result<NetworkRequest, S
     })
 }
 
-/// Returns a key that the existing network does not fulfil, such as `internal`.
+/// Returns a requested option that the existing network does not match, such as `internal`.
 fn changed_option(found: &swarm::Network, request: &NetworkRequest) -> Option<&'static str> {
     let has_option =
         |(key, value)| found.options.as_ref().and_then(|options| options.get(key)) == Some(value);
@@ -164,7 +164,8 @@ fn changed_option(found: &swarm::Network, request: &NetworkRequest) -> Option<&'
     checks.into_iter().find(|(_, is_met)| !is_met).map(|(key, _)| key)
 }
 
-/// Compares only the labels that the file sets, so that the result of `skep net isolate` otherwise stays.
+/// Fails if the network's isolation differs from the Compose file's. Compares only the labels that the file
+/// sets, so that other settings from `skep net isolate` are kept.
 fn check_isolation(found: &swarm::Network, labels: &Labels) -> Result<(), String> {
     let live = found.labels.clone().unwrap_or_default();
     let live_mode = live.get(ISOLATE_LABEL).map_or("off", String::as_str);
@@ -225,7 +226,8 @@ pub fn ports(cx: &mut Context) -> Vec<PortConfig> {
     }
     ports.sort_by_key(|port| (port.published_port, port.target_port, port.protocol));
     ports.dedup();
-    // Older versions of the docker CLI sort only by the published port.
+    // Keep the existing order if the ports are the same. Older versions of the docker CLI sort only by the
+    // published port, so the order alone could cause an update.
     let existing = cx.existing.and_then(|spec| Some(&spec.endpoint.as_ref()?.ports));
     let is_same =
         |old: &&Vec<PortConfig>| old.len() == ports.len() && ports.iter().all(|port| old.contains(port));

@@ -43,8 +43,9 @@ fn references(cx: &mut Context, kind: PayloadKind) -> Vec<PayloadReference> {
     references
 }
 
-/// Returns the file's name as `docker stack deploy` would. Compose prints the default target of a secret as a
-/// full path, so only the existing service shows whether the file spells it out.
+/// Returns the target file name that `docker stack deploy` would use. Compose expands a secret's default
+/// target to `/run/secrets/NAME`, so a default target looks like an explicit one. The full path is kept only
+/// if the existing service already uses it.
 fn target(cx: &Context, kind: PayloadKind, reference: &FileReference) -> String {
     let FileReference { source, target, .. } = reference;
     let existing = cx.existing.iter().flat_map(|spec| &spec.task.container.secrets);

@@ -10,7 +10,7 @@ use skep_orchestrator::placement_labels::is_local_volume;
 use super::context::{Context, pin_to, pinned_node};
 use crate::core::stack::{NAMESPACE_LABEL, PROJECT_LABEL};
 
-/// Adds a constraint for the node with the service's existing volumes, and returns it.
+/// Constrains the service to the node that has its existing volumes, and returns the constraint.
 pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
     if matches!(
         spec.mode,
@@ -67,7 +67,7 @@ fn check_lookup(cx: &mut Context, name: &str, is_constrained: bool) {
     }
 }
 
-/// Returns the node with the data of a volume that the swarm does not know yet.
+/// Returns the node that has the data of a volume, if the swarm has not recorded the volume yet.
 fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let swarm = cx.swarm;
     let is_deployed = swarm.is_mounted(name);
@@ -78,7 +78,7 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let is_placed = !cx.service.deploy.placement.constraints.is_empty()
         || is_deployed && cx.existing.is_some_and(|spec| pinned_node(spec).is_none());
     let volume = match found[..] {
-        // The service has its place already, and one of its tasks may have created the volume.
+        // The service's placement is already decided, and one of its own tasks may have created the volume.
         [only] if !is_composed(only) && is_placed => return None,
         [only] => only,
         // The user has prepared the volume on each node that may need it.

@@ -57,8 +57,8 @@ pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Mounts, Cre
     Ok(Mounts { mounts, binds })
 }
 
-/// Converts a bind mount to the syntax of `docker run --volume`, with which every Engine creates a missing
-/// source. Returns `None` if that syntax cannot express the mount.
+/// Converts a bind mount to the syntax of `docker run --volume`. With that syntax, every Engine version
+/// creates a missing source directory. Returns `None` if that syntax cannot express the mount.
 fn legacy_bind(mount: Mount) -> Option<String> {
     let options = mount.bind_options?;
     let source = mount.source?;

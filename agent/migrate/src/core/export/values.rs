@@ -35,7 +35,8 @@ pub fn put(to: &mut Value, path: &str, value: Value) {
     }
 }
 
-/// Whether a value is empty. Zero and false are not, because `parallelism: 0` differs from the default.
+/// Whether a value is empty. Zero and false do not count as empty, because `parallelism: 0` differs from the
+/// default.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,

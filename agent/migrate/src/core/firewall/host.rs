@@ -1,7 +1,7 @@
 //! Finds the clients that one host's chain `DOCKER-USER` lets through to a published port.
 //!
-//! An allow list cannot refer to interfaces. So a client is assumed to arrive on the interface through which
-//! the host routes to it.
+//! An allow list cannot refer to interfaces. So this module assumes that a client's packets arrive on the
+//! interface that the host's route to that client uses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use skep_network::core::address_set::AddressSet;
 use super::rule::{self, Action, Chains, Packet, RuleMatch, parse_addresses};
 
 const CHAIN: &str = "DOCKER-USER";
-/// The max nesting depth of jumps between chains. The kernel rejects deeper jumps, and loops
-/// (NFT_JUMP_STACK_SIZE).
+/// The max nesting depth of jumps between chains (`NFT_JUMP_STACK_SIZE`). The kernel rejects loops and deeper
+/// nesting.
 const MAX_JUMP_DEPTH: usize = 16;
 
 /// The firewall and routing configuration of one host, as raw command output.
@@ -145,7 +145,7 @@ impl Filter {
                 .iter()
                 .fold(unrouted, |rest, (_, network)| rest.difference(network));
         }
-        // Unrouted clients count for every interface, because the host may get a route to them later.
+        // Add clients without a route to every interface, because the host may get a route to them later.
         for clients in self.clients_by_interface.values_mut() {
             *clients = clients.union(&unrouted);
         }

@@ -61,8 +61,8 @@ impl Builder<'_> {
         result
     }
 
-    /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no
-    /// other node would run it.
+    /// Whether a task must start on its old node. This is the case if the task has data there, or if that
+    /// node is paused and no other node would run the task.
     fn needs_old_node(&self, spec: &ServiceSpec, node_id: &NodeId) -> bool {
         let mut nodes = self.old.nodes.iter();
         let is_paused = |node: &Node| node.id == node_id && node.spec.availability() == Availability::Pause;
@@ -71,8 +71,8 @@ impl Builder<'_> {
     }
 
     /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node
-    /// with the data. It is created here because the planner would not create it if the restart policy is
-    /// `none`.
+    /// with the data. The planner cannot be left to create the successor, because it creates none if the
+    /// restart policy is `none`.
     fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> Result<(), String> {
         if !self.state.nodes.contains_key(&task.node_id) {
             return Err(format!(

@@ -49,8 +49,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Picks the host that has the current data. If `hosts` has several, picks the one on which another
-    /// service runs with one of the volumes, provided that there is exactly one.
+    /// Picks the host that has the current data. Among several `hosts`, picks the host where a running task
+    /// uses one of the volumes. Returns `None` unless exactly one host qualifies.
     fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<NodeId> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();

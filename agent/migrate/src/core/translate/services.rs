@@ -31,7 +31,7 @@ impl Builder<'_> {
                 self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // Set `import` only after importing the history. Otherwise the recorded tasks would start the
+            // Set `import` only after importing the history. Otherwise the historical tasks would trigger the
             // service's start-up period.
             if let Some(mut created) = self.state.services.edit(&service.id) {
                 created.import = Some(import);

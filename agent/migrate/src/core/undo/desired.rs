@@ -90,8 +90,8 @@ impl DesiredState {
         }
     }
 
-    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The
-    /// service without a floating IP keeps it.
+    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. In
+    /// Docker, the service without a floating IP keeps the port.
     fn resolve_port_conflicts(&mut self, notes: &mut Notes) {
         let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
         specs.sort_by_key(|spec| spec.labels.contains_key(floating_ip::ADDRESS_LABEL));
@@ -157,8 +157,8 @@ impl DesiredState {
     }
 }
 
-/// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as
-/// well.
+/// Returns Docker's node for the same host. Falls back to matching by name, because a host that has rejoined
+/// has a new id.
 pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
     let same = docker.nodes.iter().find(|candidate| candidate.id == node.id);
     let named = node_named(docker, node_name(node));
@@ -204,7 +204,7 @@ fn pin_to_data(
             data_node.or_else(|| skep.nodes.get(imported_services::pinned_node(skep, task)?))
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
-    // The constraints are checked against the labels that the nodes will have.
+    // Check the constraints against the labels that the nodes will have after the undo.
     let constraints = service
         .spec
         .task

@@ -134,9 +134,9 @@ fn normalize_network(network: &Network) -> Network {
     }
 }
 
-/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the
-/// comparison allows for two things: Docker allocates subnets to a network that specifies none, and it
-/// forgets reserved addresses.
+/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. With different ids,
+/// the settings must match, with two exceptions. `existing` may have more subnets, because Docker allocates
+/// one if none is specified. Reserved addresses are ignored, because Docker does not store them.
 pub fn is_same_network(desired: &Network, existing: &Network) -> bool {
     let settings = |network: &Network| NetworkSpec {
         ipam: None,

@@ -36,10 +36,12 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the sort key for execution. Outdated services stop before a drained node accepts tasks again.
-    /// Names, ports and subnets are released before other objects take them. Nodes are updated before
-    /// services, because Docker never schedules a task that was pending during an update of its service
-    /// (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
+    /// Returns the sort key that orders the steps:
+    ///
+    /// - Outdated services stop before a drained node accepts tasks again.
+    /// - Names, ports and subnets are released before other objects take them.
+    /// - Nodes are updated before services, because Docker never schedules a task that was pending during an
+    ///   update of its service (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
     pub(super) fn rank(&self) -> u8 {
         match self {
             Step::RemoveService(_) | Step::StopService(_) => 0,

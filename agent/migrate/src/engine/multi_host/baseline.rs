@@ -24,8 +24,8 @@ impl Migrator {
         self.record.store(&self.swarm_dir)
     }
 
-    /// Removes services from the baseline if the user has removed them between two runs. Does nothing during
-    /// an unfinished step, whose services are in neither swarm.
+    /// Removes services from the baseline if the user has removed them between two runs. Does nothing while a
+    /// step is unfinished, because that step's services are in neither swarm.
     pub async fn forget_removed_services(&mut self) -> anyhow::Result<()> {
         if matches!(self.record.phase, Phase::Switching { .. }) {
             return Ok(());

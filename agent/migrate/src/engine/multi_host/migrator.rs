@@ -204,8 +204,8 @@ impl Migrator {
             .collect())
     }
 
-    /// Reads the old swarm from this manager's files. Uses their saved location once this host has left
-    /// Docker Swarm.
+    /// Reads the old swarm from this manager's files. After this host has left Docker Swarm, reads the
+    /// renamed `swarm` directory.
     pub fn read_old(&mut self) -> anyhow::Result<OldSwarm> {
         match is_in_docker_swarm(&self.swarm_dir) {
             true => self.reader.read_quietly(&self.swarm_dir),
@@ -243,7 +243,8 @@ impl Migrator {
         let mut docker = self
             .reader
             .translate(&old, node_named(&old, &self.record.local_id))?;
-        // A finished job counts as migrated, although the old swarm keeps it for an undo.
+        // A job that Skep has imported counts as migrated. The old swarm keeps finished jobs only for an
+        // undo.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
         for (id, placements) in serving_swarm::service_nodes_in_docker(&old) {

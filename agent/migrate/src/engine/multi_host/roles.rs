@@ -28,8 +28,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_QUORUM_ERRORS: [&str; 2] = ["does not have a leader", "loss of quorum"];
 
 impl Migrator {
-    /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has
-    /// since accepted a write.
+    /// Gives the host this role in Docker Swarm. Returns after the host has taken the role and the swarm has
+    /// then accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         let path = format!("/nodes/{}", host.id);
@@ -37,7 +37,7 @@ impl Migrator {
             let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
             let mut node = EngineApi(&socket).get(&path).await?;
             node["Spec"]["Role"] = json!(role.as_str());
-            // Docker takes the next step of a demotion at once after any update of the node. Otherwise it
+            // Any update of the node makes Docker continue a demotion immediately. Without an update, Docker
             // waits for up to 5 s.
             let update = format!("{path}/update?version={}", node["Version"]["Index"]);
             EngineApi(&socket).post(&update, &node["Spec"], None).await?;

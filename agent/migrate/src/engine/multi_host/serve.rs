@@ -50,7 +50,7 @@ pub async fn run() -> anyhow::Result<()> {
     let mut responses = stdout();
     while let Some(line) = requests.next_line().await? {
         // Discard serde's error, because it would quote the request.
-        let request = serde_json::from_str(&line).ok().context("this is no order")?;
+        let request = serde_json::from_str(&line).ok().context("invalid request")?;
         let response = handle_request(request, &swarm_dir)
             .await
             .map_err(|error| format!("{error:#}"));

@@ -196,7 +196,7 @@ impl Migrator {
     ) -> anyhow::Result<()> {
         let local_id = self.record.local_id.clone();
         let in_docker = observed.hosts_in(Swarm::Docker);
-        // This host leaves Docker Swarm only after the drain. If it has left, nothing remains to do.
+        // This host leaves Docker Swarm only after the drain. So if it has left, the drain is already done.
         if !in_docker.contains(&local_id) {
             return Ok(());
         }
@@ -376,7 +376,7 @@ fn check_import(
     Ok(())
 }
 
-/// Why one of these services does not run in Skep.
+/// Returns the reason if one of these services is not running in Skep.
 pub fn first_not_running(
     observed: &ObservedState,
     record: &MigrationRecord,

@@ -196,8 +196,8 @@ impl Migrator {
         let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
             return Ok(());
         };
-        // An interrupted `undo` may have left Skep's swarm without a majority, after it had stopped the
-        // tasks.
+        // Skip the drain if no task runs. An interrupted `undo` may have stopped the tasks and then left
+        // Skep's swarm without a quorum.
         if in_skep.clone().all(|(_, facts)| facts.running.is_empty()) {
             return Ok(());
         }
@@ -266,7 +266,7 @@ impl Migrator {
     async fn restore_nodes(&mut self) -> anyhow::Result<()> {
         let local_id = self.record.local_id.clone();
         self.unlock().await?;
-        // An interrupted role change may have cost the swarm its quorum.
+        // The swarm may have lost its quorum in an interrupted role change.
         self.set_role(self.record.local_host()?, Role::Manager).await?;
         let not_ready = |observed: &ObservedState, record: &MigrationRecord| {
             let is_back = |host: &Host| {

@@ -83,8 +83,8 @@ fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
     }
 }
 
-/// The issues that only the leader detects, and records for the other managers: full disks and failed alert
-/// deliveries.
+/// Returns the issues that only the leader detects: full disks and failed alert deliveries. The leader
+/// records them for the other managers.
 pub fn recorded_issues(state: &ClusterState) -> Vec<HealthIssue> {
     let Some(StoredAlerts {
         webhook,

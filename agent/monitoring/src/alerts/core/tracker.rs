@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
 use skep_orchestrator::health::HealthIssue;
 
-/// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks
+/// An issue is resolved once it has been absent for `alert delay / RESOLVE_DIVISOR`. A service whose tasks
 /// keep starting and failing thus counts as one issue.
 const RESOLVE_DIVISOR: i64 = 4;
-/// An issue is persisted once it has lasted for the alert delay divided by this. Most issues end sooner.
+/// An issue is persisted once it has lasted for `alert delay / PERSIST_DIVISOR`. Most issues end sooner.
 const PERSIST_DIVISOR: i64 = 4;
-/// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent
+/// A due alert is held for `alert delay / GROUP_WAIT_DIVISOR`, so that issues with a common cause are sent
 /// together.
 const GROUP_WAIT_DIVISOR: i64 = 12;
 /// The max number of tracked issues. Further issues are ignored until some of the tracked ones end.
@@ -192,8 +192,8 @@ impl AlertTracker {
         self.next_at = now + delay;
     }
 
-    /// Returns the part of the state that is stored for the next leader. Whatever a leader can observe itself
-    /// is omitted, so the result rarely changes.
+    /// Returns the part of the state that is stored for the next leader. It omits everything that the next
+    /// leader can observe itself, so the result rarely changes.
     pub fn persistent_state(&self, now: i64, after: i64) -> AlertTracker {
         let mut state = self.clone();
         state

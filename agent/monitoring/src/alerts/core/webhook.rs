@@ -12,7 +12,8 @@ use skep_orchestrator::state::ClusterState;
 
 use super::tracker::AlertTracker;
 
-/// The label that marks the webhook's secret. Its value is the server's name, which is not confidential.
+/// The label that marks the webhook's secret. The label's value is the webhook server's name, which is not
+/// confidential.
 pub const WEBHOOK_LABEL: &str = "skep.alert";
 /// The label on the webhook's secret that stores the alert state ([`AlertTracker`]).
 pub const SENT_LABEL: &str = "skep.alert.sent";

@@ -10,8 +10,8 @@ use skep_model::{Assignments, MetricsAssignment};
 use skep_network::core::constants::RESOLVER;
 use skep_network::core::peer_addresses;
 
-/// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers
-/// connect from their overlay address, and remote ones from their node's address.
+/// Whether a client may read the metrics. The swarm's nodes and containers are always allowed. Local
+/// containers connect from their overlay address, and remote ones from their node's address.
 pub fn may_read(client: IpAddr, settings: &MetricsAssignment, assignments: &Assignments) -> bool {
     let is_node = || {
         let mut peers = assignments.peers.values();
@@ -48,7 +48,7 @@ pub fn forbidden_message(client: IpAddr) -> String {
 }
 
 /// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container
-/// reaches its own node at the resolver's address, which the firewall always allows.
+/// reaches its own node at the address of the node's DNS resolver, which the firewall always allows.
 pub fn targets(
     assignments: &Assignments,
     local_id: &str,

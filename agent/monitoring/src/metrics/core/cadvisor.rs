@@ -159,8 +159,8 @@ pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
     text.gauge("node_meta", "Names of the node.").add(&labels, 1);
 }
 
-/// Writes the service metrics of swarm-scheduler-exporter. Only one manager may write them, because
-/// dashboards sum them.
+/// Writes the service metrics of swarm-scheduler-exporter. Only one manager may export these metrics, because
+/// dashboards sum them across all targets.
 pub fn services(text: &mut TextEncoder, state: &ClusterState) {
     let services = swarm_summary::services(state);
     let mut desired = text.gauge(

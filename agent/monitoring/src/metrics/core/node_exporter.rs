@@ -44,7 +44,7 @@ pub fn write(text: &mut TextEncoder, host: &HostStats) {
         text.gauge(name, "Processes that run or want to.").add(&[], load);
     }
     if let Some((size, free)) = host.root {
-        // Exporters in a container see the host's root as /rootfs.
+        // Use the mount point `/rootfs`, which is where an exporter in a container sees the host's root.
         for (name, value) in [
             ("node_filesystem_size_bytes", size),
             ("node_filesystem_free_bytes", free),

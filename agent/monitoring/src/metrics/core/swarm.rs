@@ -93,8 +93,8 @@ fn certificates(text: &mut TextEncoder, facts: &ManagerMetrics) {
     }
 }
 
-/// Writes one series for each health issue. Its text is not a label, because each change of the text would
-/// start a new series.
+/// Writes one series for each health issue. The issue's text is not a label, because each change of the text
+/// would start a new series.
 fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMap<&str, String>) {
     let mut family = text.gauge(
         "skep_fault",

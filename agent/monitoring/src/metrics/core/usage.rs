@@ -1,4 +1,4 @@
-//! Sums the resource usage of each service's tasks on this node. The sums only grow, even when tasks end.
+//! Sums the resource usage of each service's tasks on this node. The sums do not decrease when a task ends.
 //! Usage from before the agent began to count is left out, because Prometheus would show it as a sudden
 //! spike.
 

@@ -1,4 +1,5 @@
-//! Decides how often a node tests its TCP connections to the managers, and how many failures make a fault.
+//! Decides how often a node tests its TCP connections to the managers, and after how many failures it reports
+//! a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

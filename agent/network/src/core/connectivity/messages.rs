@@ -66,8 +66,8 @@ impl ConnectivityFault {
         }
     }
 
-    /// If this node (`self_index`) sends the lost packets, returns their destination node. That node reports
-    /// the fault itself.
+    /// Returns the destination node of the lost packets, if this node (`self_index`) is their sender. The
+    /// destination node reports the fault itself.
     pub fn receiver(&self, self_index: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == self_index => Some(*to),

@@ -16,8 +16,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// ([`PathCheck::interval`]).
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 /// How many extra requests are sent when a working path stops responding. Sending them delays the verdict, so
-/// the other node has time to start its own test. If that node's requests arrive here, only the outgoing
-/// direction is broken.
+/// the other node has time to start its own test. If the other node's requests then arrive, this node knows
+/// that only the outgoing direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
 /// The incoming direction counts as broken if nothing arrives for this long. The other node retests a broken
 /// path at least this often.

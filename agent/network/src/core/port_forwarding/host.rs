@@ -26,8 +26,8 @@ const MAX_HOST_NUMBER: u32 = 63;
 /// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. A firewall rule
 /// responds to the tests, so no process has to listen.
 pub const TEST_PORT: u16 = 7946;
-/// The client address used to test whether the network carries spoofed source addresses. It is reserved for
-/// benchmarks (RFC 2544).
+/// The client address used to test whether the network carries spoofed source addresses. The address is
+/// reserved for benchmarks (RFC 2544).
 pub const TEST_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
 /// This host's copy of the forwarding table, as stored in `passing.json`.

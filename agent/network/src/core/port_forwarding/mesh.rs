@@ -47,14 +47,14 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         };
         let networks = match ports.iter().find(admits_more) {
             None => allowed.union(&hosts).networks(),
-            // Refuse the other hosts. They check an older, wider allow list, and they hide the client's
-            // address.
+            // Refuse connections that other hosts forward. Those hosts enforce an older, wider allow list.
+            // They also masquerade the client, so this host cannot check its address.
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),
                     "run `skep migrate status` where the move was started",
                 ));
-                // An empty list would admit everybody.
+                // An empty list would allow all clients, so always include 127.0.0.1.
                 let nobody = AddressSet::from_networks([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
                 allowed.difference(&hosts).union(&nobody).networks()
             }

@@ -1,8 +1,8 @@
 //! The nftables table `skep_passing` and its routes. The table runs before Docker's and Skep's own NAT rules.
 //!
-//! A new connection to a forwarded port is DNATed to another host. Connection tracking keeps it there even if
-//! the rules change. Its first packet has a TTL of 255, which tells the other host not to forward it again.
-//! There are two modes:
+//! A new connection to a forwarded port is DNATed to another host. Connection tracking keeps the connection
+//! on that host even if the rules change. The first packet has a TTL of 255, which tells the other host not
+//! to forward it again. There are two modes:
 //!
 //! - **Masqueraded**: the source becomes this host's address. This works in every network.
 //! - **Transparent**: the source stays the client's address, and DSCP holds this host's number. The other
@@ -30,8 +30,8 @@ pub const TABLE: &str = "skep_passing";
 const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 /// The source ports of masqueraded connections. They lie above the ports that a swarm chooses for services.
 const SOURCE_PORTS: &str = "32768-65535";
-/// The base for routing table numbers. Replies through a host use the table with this number plus the host's
-/// number.
+/// The base for routing table numbers. Replies that go through host number N use the table
+/// `ROUTING_TABLE_BASE + N`.
 const ROUTING_TABLE_BASE: u32 = 29_440;
 /// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most
 /// other programs. No other program is known to use this protocol number.
@@ -250,7 +250,7 @@ fn inbound_chains(host: &HostTable) -> String {
 fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
     let has = |mark: u32| format!("ct mark & {MARK_MASK:#x} == {mark:#x}");
     let mut addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
-    // Behind NAT, other hosts see an address that this host does not have.
+    // Behind NAT, `host.own` is not on any interface of this host, so it cannot be the SNAT address.
     let masquerade = match addresses.any(|address| *address == host.own) {
         true => format!("snat to {}:{SOURCE_PORTS}", host.own),
         false => format!("masquerade to :{SOURCE_PORTS}"),

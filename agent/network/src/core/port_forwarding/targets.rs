@@ -73,8 +73,8 @@ impl TargetHealth {
         }
     }
 
-    /// The hosts with the best test results. If all time out, all are returned, because a firewall may drop
-    /// only the tests.
+    /// The hosts with the best test results. If the tests time out for every host, all hosts are returned,
+    /// because a firewall may drop the tests but not real traffic.
     ///
     /// The result can be empty for a port that needs the client's address: no host can receive that address,
     /// or none serves the port. This host then serves the port itself, because the task may have moved here
@@ -87,8 +87,8 @@ impl TargetHealth {
                     .map_or(ConnectResult::TimedOut, |(result, _)| *result)
             };
             let [service_result, host_result] = tests_for(host, port, target).map(result);
-            // An accepted connection on the host's test port ranks only as `Refused`. Docker Swarm itself may
-            // listen there, which says nothing about the service.
+            // A successful connection to the host's test port ranks no higher than `Refused`. Docker Swarm
+            // itself may listen there, which says nothing about the service.
             service_result.max(host_result.min(ConnectResult::Refused))
         };
         let is_eligible = |target: &Ipv4Addr| {

@@ -38,7 +38,8 @@ pub fn plan_changes(placements: &Placements, active: &BTreeSet<u32>, installed: 
         if active.contains(index) {
             desired.addresses.insert((interface.index, placement.address));
         }
-        // Every node installs the route in advance, because replies need it right at the takeover.
+        // Every node installs the route in advance, because replies need the route as soon as a takeover
+        // happens.
         desired
             .routes
             .extend(interface.route.map(|subnet| (interface.index, subnet)));

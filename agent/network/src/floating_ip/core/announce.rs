@@ -25,7 +25,8 @@ const INITIAL_SCHEDULE: [Duration; 5] = [
     Duration::from_millis(300),
     Duration::from_millis(1000),
 ];
-/// Interval of later announcements, for switches and hosts that come back late.
+/// The interval between later announcements. These reach switches and hosts that were down during the first
+/// ones.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
 const REPEAT_DURATION: Duration = Duration::from_secs(60);
 

@@ -74,7 +74,7 @@ pub fn verify_packet(key: &hmac::Key, self_index: u32, packet: &[u8]) -> Option<
 /// Tracks the received test datagrams. Times are relative to an arbitrary origin before the first call.
 #[derive(Debug, Default)]
 pub struct DsrDetector {
-    /// Since when each node has responded to probes without interruption.
+    /// The time since which each node has responded to probes without interruption.
     responsive_since: BTreeMap<u32, Duration>,
     last_received: BTreeMap<u32, Duration>,
 }

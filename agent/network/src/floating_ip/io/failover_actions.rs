@@ -154,8 +154,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Receivers of the channel wait only while the lease is missing or expired, so they are woken
-            // only in those cases.
+            // Notify the receivers only if the previous lease was missing or expired. They do not wait while
+            // a lease is valid.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }
@@ -180,7 +180,7 @@ impl NodeSink {
     }
 
     fn report_error(&self, text: String) {
-        // If the queue is full, it already has enough errors to show the problem.
+        // If the queue is full, drop this error. The queued errors are enough to show the problem.
         drop(self.errors.try_send(text));
     }
 }

@@ -21,14 +21,15 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// The delays, in seconds, between the checks that an address has moved after the provider accepted the
 /// request. If the last check fails, the request counts as failed.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
-/// How long an address is checked more often after a move. During this time, a request of the previous active
+/// After a move, the address is checked more often for this long, because a request from the previous active
 /// node may still take effect.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between routine checks. It is long because the user's other tools share the provider's rate
 /// limit. Hetzner allows 3,600 requests an hour.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How often expired leases are removed. The lease of a removed address expires without an event.
+/// How often expired leases are removed. Polling is needed, because no event signals that the lease of a
+/// removed address has expired.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This node's lease on an address.

@@ -1,5 +1,5 @@
-//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when.
-//! `docs/reference/floating-ip-hooks.md` describes the protocol.
+//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when the hook
+//! runs. `docs/reference/floating-ip-hooks.md` describes the protocol.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -14,7 +14,8 @@ pub struct GatewayInput {
 }
 
 impl GatewayInput {
-    /// Leaves out the bans if the gateway trusts no proxy. The data plane then sees every client's address.
+    /// Omits the bans if the gateway trusts no proxy. Without proxies, the data plane sees every client's
+    /// address and enforces the bans itself.
     pub fn new(feed: Feed, assignments: &Assignments, bans: &DenyRules) -> GatewayInput {
         let bans = match assignments.trusted_proxies.is_empty() {
             true => DenyRules::default(),
@@ -23,7 +24,7 @@ impl GatewayInput {
         GatewayInput { feed, bans }
     }
 
-    /// Returns the feed for a process that has applied `previous`.
+    /// Returns the feed to send to a gateway process that has already applied `previous`.
     pub fn feed_after(&self, previous: &GatewayInput) -> Feed {
         let changes = DenyListChanges::between(&previous.bans.list, &self.bans.list);
         let bans = DenyUpdate {

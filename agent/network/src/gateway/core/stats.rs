@@ -1,5 +1,6 @@
-//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come
-//! and go, so each process sends only its increments. Nothing is lost or counted twice.
+//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes can be
+//! replaced at any time, so each process sends increments instead of totals. Nothing is lost or counted
+//! twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

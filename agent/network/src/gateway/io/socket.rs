@@ -91,8 +91,8 @@ async fn serve(
 fn listen(path: &PathBuf) -> io::Result<UnixListener> {
     default_if_not_found(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
-    // The socket is world-writable, because the gateway does not run as root. The parent directory keeps
-    // other users out.
+    // The socket is world-writable, because the gateway does not run as root. The parent directory denies
+    // access to other users.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
     Ok(listener)
 }

@@ -55,8 +55,8 @@ impl Links {
     }
 
     /// Repairs the host end of each veth whose settings differ from what [`Links::create_endpoint_veth`] set
-    /// up. Returns the errors. Neighbour entries and sysctls are checked only with `full`, because their
-    /// changes cause no event and reading them is slow.
+    /// up. Returns the errors. Neighbour entries and sysctls are checked only with `full`, because reading
+    /// them is slow. They must be polled, because they can change without a netlink event.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,

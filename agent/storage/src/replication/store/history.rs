@@ -95,8 +95,8 @@ impl<'a> History<'a> {
                 None => self.layout.history_entry(head.oldest)?.ended_secs,
             };
             self.oldest = Some((head.oldest, ended_secs));
-            // Drop history already at twice `keep_free`, so that the history never makes the disk count as
-            // nearly full.
+            // Start dropping history when the free space falls to twice `keep_free`, so that the history
+            // never makes the disk count as nearly full.
             let is_low_on_space = disk_space_of(files)?.available(options.keep_free.saturating_mul(2)) == 0;
             if !is_low_on_space && now_secs() < ended_secs.saturating_add(options.history.as_secs()) {
                 break;

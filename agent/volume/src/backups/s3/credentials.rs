@@ -68,8 +68,8 @@ impl Provider {
     }
 }
 
-/// Queries the instance metadata service (IMDSv2). Bypasses any proxy, which would return the role of its own
-/// instance.
+/// Queries the instance metadata service (IMDSv2). Bypasses any proxy, because a proxy would return the role
+/// of the instance that it runs on.
 async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
     let client = http_client::client(endpoint, None)?
         .no_proxy()

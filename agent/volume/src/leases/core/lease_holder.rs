@@ -11,7 +11,7 @@ use skep_model::LeaseAssignment;
 
 use super::message::{Kind, Message};
 
-/// How long before a witness may vote for a failover the tasks are frozen. Another 1 % of the failover delay
+/// The tasks are frozen this long before a witness may vote for a failover. Another 1 % of the failover delay
 /// is added for clock drift.
 const FREEZE_MARGIN: Duration = Duration::from_secs(10);
 
@@ -111,8 +111,8 @@ impl LeaseClient {
     }
 
     fn expires_at(&self) -> Option<Duration> {
-        // If the machine was paused and its clock stood still, only the refusals reveal that the lease has
-        // expired.
+        // If the machine was paused and its clock stopped, only the witnesses' refusals reveal that the lease
+        // has expired.
         if self.refusals.len() > self.assignment.witnesses.len() / 2 {
             return None;
         }

@@ -26,8 +26,8 @@ impl Witness {
         }
     }
 
-    /// Grants or refuses a renewal. An epoch that this witness does not know yet is granted too, which can
-    /// only delay a vote.
+    /// Grants or refuses a renewal. Also grants an epoch that this witness does not know yet. This is safe,
+    /// because a grant can only delay a vote.
     pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
         if request.kind() != Kind::Renew || request.witness_id != self.id {
             return None;
@@ -64,7 +64,7 @@ impl Witness {
             .map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
-    /// Forgets the leases of which this node is no longer a witness. Their epochs have ended.
+    /// Forgets the leases for which this node is no longer a witness. Their epochs have ended.
     pub fn retain(&mut self, is_witness: impl Fn(&str) -> bool) {
         self.granted_at.retain(|id, _| is_witness(id));
         self.votes.retain(|id, _| is_witness(id));

@@ -23,8 +23,8 @@ pub struct NodeDto<'a> {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
-    /// The role in which the swarm expects this node to join. Only set for a node that was imported from
-    /// Docker Swarm and may join now.
+    /// The role in which the swarm expects this node to join. Only set if the node was imported from Docker
+    /// Swarm and is now allowed to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaited_as: Option<&'static str>,
 }

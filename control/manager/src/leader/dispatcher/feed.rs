@@ -19,9 +19,9 @@ use crate::rpc::wire::ManagerMessage;
 
 /// The delay before the next round, if a node is still waiting for its assignments.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The pause after a round is this long for each session, plus [`PAUSE_PER_MESSAGE`] for each message sent.
-/// In a large and busy swarm, the pause batches changes into fewer messages, and leaves the leader time for
-/// its other work.
+/// The pause after a round is this duration times the number of sessions, plus [`PAUSE_PER_MESSAGE`] for each
+/// message sent. In a large and busy swarm, the pause batches changes into fewer messages, and leaves the
+/// leader time for its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// Pauses shorter than this are skipped, so a small swarm never waits.
@@ -123,9 +123,9 @@ impl Feed {
                 dispatcher.send(subscriber, self.state.index, None);
                 continue;
             }
-            // Skip a node that was removed from the state: an empty set would make it stop everything. Also
-            // skip a node whose first session is not recorded yet: if the node then left, the swarm would not
-            // know that it had received the keys.
+            // Skip a node that was removed from the state, because an empty assignment set would make it stop
+            // everything. Also skip a node until its first session is recorded in the state. Otherwise the
+            // node could receive keys and leave, and the swarm would not know that the node has them.
             if !self
                 .state
                 .nodes
@@ -144,7 +144,8 @@ impl Feed {
             self.send_changes(dispatcher, subscriber, &mut round);
             if served >= NODES_PER_YIELD {
                 served = 0;
-                // Lets the connections take the messages, and lets heartbeats and Raft use this thread.
+                // Yield, so that the connections can send the queued messages, and heartbeats and Raft can
+                // run on this thread.
                 tokio::task::yield_now().await;
             }
         }
@@ -163,7 +164,7 @@ impl Feed {
         round
     }
 
-    /// Allows the stop of each task that all nodes have removed from their network tables (see
+    /// Allows a task to stop once all nodes have removed it from their network tables (see
     /// `leader/task_release.rs`). Returns whether anything has changed.
     fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 /// The interval between liveness checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// A gap between two ticks that exceeds this is a stall: this manager was short of CPU time. The nodes'
-/// heartbeats were then delayed just as long.
+/// A longer gap between two ticks counts as a stall: this manager was starved of CPU time. A stall delays the
+/// nodes' heartbeats by the same amount.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// A gap between two ticks that exceeds this is a suspension: this manager did not run at all, for example
+/// A longer gap between two ticks counts as a suspension: this manager did not run at all, for example
 /// because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
@@ -76,7 +76,7 @@ impl StallTracker {
 /// network. Many nodes also need longer to reconnect, because the leader opens their sessions one by one.
 #[derive(Default)]
 pub struct LateNodes {
-    /// By node id: the largest number of other nodes that were late together with that node.
+    /// For each node id, the peak number of other nodes that were late at the same time.
     others: BTreeMap<NodeId, u32>,
 }
 
@@ -88,8 +88,8 @@ impl LateNodes {
         self.others = late.iter().map(|id| ((*id).clone(), peak(id))).collect();
     }
 
-    /// Returns the extra time that the node gets for its heartbeat. It does not shrink when other nodes come
-    /// back, so the last node gets as much as the first.
+    /// Returns the extra time that the node gets for its heartbeat. The time does not shrink when other nodes
+    /// recover, so the last node to reconnect gets as much time as the first.
     pub fn grace(&self, node_id: &NodeId) -> Duration {
         GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
     }

@@ -22,8 +22,8 @@ pub const RECOVERY_HINT: &str = "Nothing was changed. Put it back from a backup;
 pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 pub(super) const LOG_NAME: &str = "log";
-/// The keys of the records in the table `meta`. Each key is also the table name that the record's encryption
-/// authenticates.
+/// The keys of the records in the table `meta`. When a record is encrypted, its key is authenticated as the
+/// table name.
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
@@ -130,7 +130,8 @@ impl Delay {
 pub(super) type Bounds = (Bound<u64>, Bound<u64>);
 
 impl Shared {
-    /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
+    /// Begins a transaction that commits with two fsyncs: the first for the new data, the second for the
+    /// switch to that data.
     ///
     /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync,
     /// Linux keeps the unwritten pages in its cache, so the restarted manager would build on a commit that is
@@ -149,8 +150,8 @@ impl Shared {
     pub(super) fn record_purge(&self, upto: LogId) {
         self.sizes.lock().purge(upto.index);
         let mut tip = self.tip.lock();
-        // Compare the indexes first. The last entry may have a higher term than `upto` but a lower index. It
-        // is then from a former leader, and the purge removes it.
+        // Compare the indexes first. The last entry may have a higher term than `upto` but a lower index.
+        // Such an entry is from a former leader, and the purge removes it.
         *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
     }
 

@@ -60,8 +60,9 @@ impl LogStore {
     /// Prepares the vote at startup, before the Raft core reads it. `recorded` is a vote that this manager is
     /// known to have cast, even if the store lacks it.
     ///
-    /// A former leader restarts as a follower. It may have lost entries that it sent before they reached its
-    /// own disk, and would write different ones under the same ids. Blocking.
+    /// A former leader restarts as a follower. It may have sent entries to other members, and crashed before
+    /// they reached its own disk. If it stayed leader, it would write different entries under the same ids.
+    /// Blocking.
     pub fn step_down(&self, raft_id: u64, recorded: Option<Vote>) -> Result<(), LogError> {
         let stored = self.vote()?;
         let higher =

@@ -1,7 +1,7 @@
-//! Decides whether a node keeps waiting for a silent manager. A leader that is short of CPU time responds
-//! late, and each node that gave up would cost it a TLS handshake and a complete set of assignments. So the
-//! node queries the other managers, which still receive the leader's heartbeats, and stays while they name
-//! that leader.
+//! Decides whether a node keeps waiting for a silent manager. An overloaded leader responds late. If nodes
+//! reconnected, each would cost the leader a TLS handshake and a complete set of assignments. So the node
+//! asks the other managers, which still receive the leader's heartbeats. It keeps its session as long as they
+//! report the same leader.
 //!
 //! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead
 //! host.
@@ -112,8 +112,8 @@ pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_re
     }
 }
 
-/// Whether the other managers name a different leader, or know of none. False if none of them responds,
-/// because the node then has nowhere else to go.
+/// Whether the other managers report a different leader, or no leader. Returns false if none of them
+/// responds, because the node then has no other manager to connect to.
 async fn is_replaced(managers: &impl LeaderLookup, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);

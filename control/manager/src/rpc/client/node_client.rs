@@ -1,6 +1,6 @@
 //! A node's calls to the managers outside its session, for example to renew its certificate, leave the swarm,
 //! or become a manager. Other calls get an address for a standalone container, send a log, or open a
-//! connection to a container. Sets the timeouts, and returns the error "no manager answered".
+//! connection to a container. Sets the timeouts, and returns the error "no manager responded".
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -382,7 +382,7 @@ impl NodeClient {
 }
 
 /// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are
-/// safe to retry, so a failed call is treated as one that never arrived.
+/// safe to retry, so a failed call is treated as if it had never arrived.
 fn leader_response(
     response: Result<tonic::Response<MembershipResponse>, Status>,
 ) -> Result<Option<MembershipResponse>, Status> {

@@ -3,8 +3,8 @@
 //! close. `join_limiter.rs` limits how fast nodes can join.
 //!
 //! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only
-//! during the handshake, so idle connections cannot lock the node out. The addresses of the swarm's nodes
-//! have reserved slots, which no other address can take.
+//! during the handshake, so an attacker's idle connections cannot lock the node out. The addresses of the
+//! swarm's nodes have reserved slots, which no other address can take.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -13,8 +13,8 @@ use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
 
-/// The max number of slots in a volume's `users`. A job may have many more slots. The remaining slots stay on
-/// their node through their task history.
+/// The max number of slots in a volume's `users`. A job may have many more slots. For a slot that is not
+/// listed, its task history keeps it on its node.
 const MAX_USERS: usize = 256;
 
 pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {

@@ -93,8 +93,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     }
 }
 
-/// Makes a copy that a node has reported the volume's valid data. Does so only if no task can have written to
-/// the recorded data in the meantime.
+/// Promotes a copy that a node has reported, so that it becomes the volume's valid data. Does nothing if a
+/// task may have written to the recorded data in the meantime.
 fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;

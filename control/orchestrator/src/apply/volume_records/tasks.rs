@@ -110,8 +110,8 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId,
     id
 }
 
-/// Relocates a volume that has no data yet to the task's node. That node may already have a volume of the
-/// same name. The volume's users then switch to the existing one, unless there is a backup to restore.
+/// Relocates a volume that has no data yet to the task's node. If that node already has a volume of the same
+/// name and there is no backup to restore, the users switch to the node's volume instead.
 fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;

@@ -67,8 +67,8 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
     update.advance(round, slots);
 }
 
-/// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an
-/// existing task.
+/// The nodes that should have a task of the service. Includes paused nodes, which keep an existing task but
+/// get no new one.
 fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a NodeId, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();

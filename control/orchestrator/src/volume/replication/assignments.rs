@@ -75,8 +75,8 @@ fn replication_assignment(
                 .first_shared_volume(&replication.from, &replication.volumes)
                 .is_some()
     });
-    // A restore pauses replication only on the source, because the standby node may have to send the data to
-    // restore.
+    // A restore pauses only the source's side of the replication. The standby node stays active, because it
+    // may have to send the data for the restore.
     let is_paused = is_source && (is_restored || replication.is_forbidden)
         || failover::in_progress(state, &replication.from, &replication.volumes).is_some();
     ReplicationAssignment {

@@ -27,8 +27,8 @@ pub fn complete_standbys<'a>(
     replications
 }
 
-/// Whether the node can still provide the data of these volumes, in which case no standby may take over. A
-/// node that cannot run tasks does not count, because its disk may have failed.
+/// Whether the node can still provide the data of these volumes. If so, no standby may take over. False for a
+/// node that cannot run tasks, because its disk may have failed.
 pub fn has_source(state: &ClusterState, node_id: &NodeId, names: &[String]) -> bool {
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names

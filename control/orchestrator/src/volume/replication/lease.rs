@@ -73,8 +73,8 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // Witnesses stop renewing a removed lease, so remove a lease only when its node can be notified. If a
-        // standby has taken over, the lease stays until the old node has stopped the tasks.
+        // Remove a lease only when its node can be notified, because witnesses stop renewing a removed lease.
+        // If a standby has taken over, keep the lease until the old node has stopped the tasks.
         let can_notify_node = state.is_ready(&lease.node_id)
             && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
         if can_notify_node || !state.nodes.contains_key(&lease.node_id) {

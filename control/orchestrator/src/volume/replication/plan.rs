@@ -90,8 +90,8 @@ fn reconcile_group(
             .iter()
             .filter(|replication| !is_stuck(state, replication, now))
     };
-    // Prefer the oldest copy, which has the longest history. But a standby node that has just come back must
-    // first catch up.
+    // Prefer the copy that was created first, because it has the longest history. Consider only copies that
+    // are up to date: a standby node that has just come back must catch up first.
     let newest = replications
         .iter()
         .map(|replication| replication.standby.at)

@@ -89,8 +89,8 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the node may use whatever is on its disk as the volume's data. That requires that no other data of
-/// the volume is known, and that none can appear later.
+/// Whether the node may use whatever is on its disk as the volume's data. This is allowed only if no other
+/// data of the volume is known or can appear later.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }

@@ -218,9 +218,9 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. A replica of the same generation also counts as newer
-/// if the record says that this generation has no data yet. The generation may have been placed on any node
-/// after the record was saved.
+/// Whether the replica is newer than the recorded data. If the record says that its generation has no data
+/// yet, a replica of the same generation also counts as newer. The reason is that any node may have received
+/// that generation's data after the record was saved.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }

@@ -80,7 +80,7 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
     is_full.then_some((record, Reason::NoFreeNode))
 }
 
-/// Returns the nodes that cannot take those of the group's volumes that have no node yet.
+/// For the group's volumes that have no node yet, returns the nodes that cannot take them.
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
     let mut exclusions = Vec::new();
@@ -144,8 +144,8 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the volume `other` is left over from a scale-down. That is the case if only removed replicas used
-/// it, and their services also use `record`.
+/// Whether the volume `other` is left over from a scale-down: only removed replicas used `other`, and their
+/// services also use `record`.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {

@@ -40,7 +40,7 @@ pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Code {
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return drop(reason);
     }
-    // Let the client's resets through. When the client answers our reset with its own, that tells the task
+    // Let the client's resets through. The client answers our reset with its own reset, which tells the task
     // that the connection is over.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;

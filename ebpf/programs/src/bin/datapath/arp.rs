@@ -39,8 +39,8 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task replies to the clients of published ports from its address on the ingress network. Such a client
-    // may have any address, even one in a subnet of the task.
+    // A task replies to clients of published ports from its ingress address. Such a client may have any
+    // address, even one inside the task's subnets, so the task may send an ARP request for it.
     let is_for_client = arp.sender_be == scratch.ingress_be;
     // Check both the source address's network and the interface's network. A container may send on an
     // interface other than the one that has the source address.
@@ -133,8 +133,8 @@ pub fn now_ns() -> u64 {
     unsafe { bpf_ktime_get_ns() }
 }
 
-/// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the most likely of
-/// them. It is checked first, to save a map look-up.
+/// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the most likely
+/// address, and is checked first, to save a map look-up.
 #[inline(always)]
 pub fn own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
     if mac[0] != 0x02 || mac[1] != 0x42 {

@@ -9,7 +9,7 @@ use aya_ebpf::helpers::bpf_loop;
 /// (bpf-helpers(7), `bpf_loop`).
 ///
 /// `body` should be a `move` closure that keeps its results in an eBPF map, not on the stack. The verifier
-/// checks the body again and again until the stack stops changing.
+/// re-verifies the body until the stack stops changing.
 #[inline(always)]
 pub fn repeat<F: FnMut(u32) -> ControlFlow<()>>(count: u32, mut body: F) {
     extern "C" fn call<F: FnMut(u32) -> ControlFlow<()>>(index: u64, body: &mut F) -> i64 {

@@ -128,7 +128,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if !is_open || headers.tuple.destination_be != headers.destination_be {
         return refuse(DropReason::NotForResolver);
     }
-    // The DNS server applies egress rules to names itself.
+    // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
     if !is_dns && scratch.policy.flags != 0 {
         let code = policy::leaving(skb, scratch);
         if code != UNDECIDED {

@@ -109,7 +109,7 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     false
 }
 
-/// Whether the packet belongs to this closed flow. That is in doubt only shortly after the task list has
+/// Whether the packet belongs to this closed flow. This is uncertain only shortly after the task list has
 /// changed: the client may then have reused its port for a newer connection to another task.
 #[inline(always)]
 fn belongs_to_flow<A: Family>(scratch: &Scratch<A>, flow: &FlowValue) -> bool {

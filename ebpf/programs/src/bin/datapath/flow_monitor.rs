@@ -1,9 +1,9 @@
 //! Reports traffic and dropped packets to user space while `skep flows` runs. If a packet passes several
 //! nodes, this file decides which node reports it. See `src/sampler.rs` for how many packets are reported.
 //!
-//! These programs are loaded only while `skep flows` runs. At other times, the tail call to them leads
-//! nowhere and costs nothing. Once they are loaded, they see every packet. For a packet that they do not
-//! report, they call no kernel helper. A single helper call would cost more than all their other work.
+//! These programs are loaded only while `skep flows` runs. At other times, their tail call slot is empty, and
+//! the call costs nothing. Once they are loaded, they see every packet. For a packet that they do not report,
+//! they call no kernel helper. A single helper call would cost more than all their other work.
 
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
@@ -64,8 +64,8 @@ pub fn action(skb: &Skb) -> i32 {
     }
 }
 
-/// Whether this node is the one to report the packet. Only one node does: a container's packets are reported
-/// by its node, and packets to a published port by the task's node.
+/// Whether this node should report the packet. Only one node reports each packet: the container's node for a
+/// container's packet, and the task's node for a packet to a published port.
 #[inline(always)]
 fn is_ours<A: Family>(scratch: &Scratch<A>) -> bool {
     scratch.return_path == RETURN_PEER || (scratch.return_path != 0 && !scratch.to.destination_be.is_none())

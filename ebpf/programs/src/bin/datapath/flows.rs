@@ -163,8 +163,8 @@ fn adopt(key: &FlowKey) -> u32 {
     1
 }
 
-/// Returns 1 if every flow uses its client's real port, and none a substitute (SNAT) port. Returns 0 during
-/// an upgrade, when that is unknown. This is a separate function, because the caller's stack is full.
+/// Returns 1 if no flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, when that is
+/// unknown. This is a separate function, because the caller's stack is full.
 #[inline(never)]
 pub fn have_own_ports() -> u32 {
     u32::from(moving() == 0 && OWN_PORTS.get(0).is_some_and(|value| *value != 0))
@@ -190,8 +190,8 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     }
     let mut table = half_open(kind, scratch.key.protocol);
     if has_quota(kind, scratch.key.protocol) {
-        // The new flow may replace an older flow with the same key in the other UDP table, so remove that
-        // one. Usually there is none.
+        // Remove any older flow with the same key from the other UDP table, because the new flow replaces it.
+        // Usually there is none.
         if flood::is_over_quota(scratch) == 0 {
             HALF_OPEN_BUSY.remove(&scratch.key).unwrap_or(());
         } else {

@@ -56,7 +56,7 @@ pub(crate) use global;
 /// own pointer.
 #[inline(always)]
 pub fn expose<A>(scratch: &mut Scratch<A>) {
-    // SAFETY: the instruction changes nothing. An empty block would get line information that the kernel
-    // refuses.
+    // SAFETY: the instruction changes nothing. An empty `asm!` block would produce line information that the
+    // kernel rejects.
     unsafe { core::arch::asm!("{0} = {0}", in(reg) core::ptr::from_mut(scratch), options(nostack)) };
 }

@@ -1,5 +1,5 @@
-//! Translates packets between containers and their own host, so that the host sees what it sees in Swarm:
-//! packets that arrive on `docker_gwbridge` from an address in its subnet. Each endpoint has one such
+//! Translates packets between containers and their own host, so that the packets look the same to the host as
+//! in Swarm: they arrive on `docker_gwbridge` from an address in its subnet. Each endpoint has one such
 //! address, its alias, so the translation needs no state.
 
 use core::ops::RangeInclusive;

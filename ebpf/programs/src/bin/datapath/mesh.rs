@@ -111,7 +111,8 @@ fn no_task<A: Family>(scratch: &Scratch<A>) -> Code {
         return refuse(DropReason::UnknownFlow);
     }
     if scratch.return_path == RETURN_MESH && scratch.headers.protocol == TCP && scratch.published.tasks != 0 {
-        // The nodes' task lists differ for a moment. The client retransmits its SYN.
+        // The nodes' task lists can differ briefly. Drop the SYN without a reset, so that the client
+        // retransmits it.
         return drop(DropReason::NoBackend);
     }
     refuse(DropReason::NoBackend)

@@ -32,7 +32,7 @@ pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
     }
     if is_known && scratch.headers.opens() {
         // The client is reusing its port for a new connection, so forget the old one. The removal fails only
-        // if another CPU was faster.
+        // if another CPU has already removed the entry.
         PASSED_FLOWS.remove(scratch.hash).unwrap_or(());
         return false;
     }

@@ -93,7 +93,8 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if scratch.policy.flags & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(scratch, &destination_be.address())
     {
-        // Every packet needs the mark, because conntrack also starts a connection from a forged ACK.
+        // Every packet needs the mark, not only the SYN, because conntrack also creates a connection for a
+        // forged ACK.
         skb.set_mark(CONFINED_MARK);
     }
     if scratch.policy.flags & POLICY_EGRESS == 0 {
@@ -173,7 +174,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
         if is_enforced(decision) {
-            // The flow stays until it expires, so that packets in both directions are refused.
+            // Keep the flow until it expires, so that packets in both directions are refused.
             return reject(scratch, decision, local);
         }
         report(scratch, decision, local);
@@ -193,7 +194,8 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
 }
 
 /// Infers the state of an outside server from its client's segment, because the server's own segments bypass
-/// the data plane. A connection that a DNS name allows needs an established flow to outlive the address.
+/// the data plane. If a DNS rule allowed the connection, its flow must become established, so that the
+/// connection keeps working after the resolved address expires.
 #[inline(always)]
 fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
     let flags = scratch.headers.tcp_flags;
@@ -294,7 +296,8 @@ fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
                 && is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
         }
         protocol if protocol == A::ICMP => headers.icmp_type == A::ECHO_REQUEST,
-        // The datagram may be a server's reply in an older exchange, which the rules now forbid.
+        // If the container ran before its flows were tracked, a datagram from a server port may be a reply in
+        // an older exchange that the rules now forbid. Such a datagram must not start a flow.
         _ => {
             !scratch.policy.client.has(Workload::TRACKED_LATE)
                 || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
@@ -308,8 +311,9 @@ fn is_client_and_server(client_port_be: u16, server_port_be: u16) -> bool {
         && u16::from_be(server_port_be) < FIRST_EPHEMERAL_PORT
 }
 
-/// Whether a packet that may not open a connection is probably a reply in an allowed connection without a
-/// flow. `decision` is the decision on the packet's own direction.
+/// Whether the packet is probably a reply in an allowed connection that has no flow entry. This is checked
+/// when the rules do not let the sender open a connection. `decision` is the result for the packet's own
+/// direction.
 #[inline(always)]
 fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> bool {
     let headers = &scratch.headers;
@@ -317,7 +321,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     let is_egress = decision & !AUDITED == DropReason::EgressRule as u32;
     let is_tcp_reply = headers.protocol == TCP && !headers.opens();
     if path.receiver_be.is_none() {
-        // The request came through a host-mode port, so only the node's conntrack has seen it.
+        // The request may have come through a host-mode port. Only the node's conntrack sees such requests.
         let port = u32::from(u16::from_be(headers.tuple.source_port_be));
         let can_reply = is_egress && (is_tcp_reply || headers.protocol == UDP);
         scratch.policy.rule = RuleKey {
@@ -328,8 +332,9 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
         scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
         return is_reply;
     }
-    // The connection may be older than the rule. That is possible only for a container that already ran, and
-    // only its own node knows. Such a segment cannot open a connection.
+    // The connection may be older than the rule. That is possible only if the container ran before its flows
+    // were tracked, and only the container's own node knows whether it did. Allowing the segment is safe,
+    // because it cannot open a connection.
     let may_be_older = if is_egress {
         path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
     } else {
@@ -345,14 +350,15 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     if !is_enforced(policy_rules::evaluate(scratch, 1)) {
         return true;
     }
-    // The caller reports the packet's own direction.
+    // Restore the workloads for the packet's own direction, because the caller reports that direction.
     policy_rules::load_workloads(scratch, 0);
     false
 }
 
 #[inline(always)]
 fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> Code {
-    // An unknown endpoint will be known in a moment, so the client must retransmit rather than fail.
+    // The workload of an unknown endpoint will arrive soon. Drop the packet silently, so that the client
+    // retransmits instead of failing.
     let is_refused = local & SENDER != 0 && decision != DropReason::UnknownWorkload as u32;
     if is_refused {
         count(scratch, decision);
@@ -360,7 +366,8 @@ fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -
     drop_or_refuse(decision, is_refused)
 }
 
-/// Reports a violation of a rule in audit mode. Only the sender's node does, so that it counts once.
+/// Reports a violation of a rule in audit mode. Only the sender's node reports it, so that the violation is
+/// counted once.
 #[inline(always)]
 fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) {
     if decision != ALLOW && local & SENDER != 0 {
@@ -384,7 +391,7 @@ fn count_violation<A: Family>(scratch: &mut Scratch<A>, decision: Decision) -> u
     match VIOLATIONS.get_ptr_mut(key) {
         // SAFETY: one number. Concurrent updates may lose a count.
         Some(packets) => unsafe { *packets += 1 },
-        // The insert fails only if another CPU was faster.
+        // The insert fails only if another CPU has just inserted the key.
         None => VIOLATIONS.insert(&key, &1, u64::from(BPF_NOEXIST)).unwrap_or(()),
     }
     0

@@ -40,8 +40,8 @@ fn stricter(first: Decision, second: Decision) -> Decision {
 
 global! {
     /// Copies the workloads at the ends of `scratch.policy.path` to `client` and `server`. The client is the
-    /// sender, or the receiver if `is_reply` is 1. An end without an endpoint gets zeros. Returns 0 if an
-    /// endpoint has no workload yet.
+    /// sender, or the receiver if `is_reply` is 1. An end that is not an endpoint gets a zeroed workload.
+    /// Returns 0 if an endpoint has no workload yet.
     pub fn load_workloads(scratch, is_reply) = copy_workloads
 }
 
@@ -72,10 +72,9 @@ fn copy_workload<A: Family>(network: u32, address_be: A, to: &mut Workload) -> b
 }
 
 global! {
-    /// Decides on the connection from the packet's sender to its receiver, or on the opposite connection if
-    /// `is_reply` is 1. `scratch.policy.pattern` is the DNS pattern that has allowed the connection so far,
-    /// or
-    /// 0. It is updated.
+    /// Evaluates the connection from the packet's sender to its receiver, or the opposite connection if
+    /// `is_reply` is 1. On entry, `scratch.policy.pattern` is the DNS pattern that has allowed the connection
+    /// so far, or 0. This function updates that field.
     pub fn evaluate(scratch, is_reply) = evaluate_connection
 }
 
@@ -92,7 +91,7 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
         (path.source_be, path.sender_be, tuple.source_port_be)
     };
     let port = u32::from(u16::from_be(port_be));
-    // The server is outside the network if it is no endpoint, or is behind a container that routes.
+    // The server is outside the network if it is not an endpoint, or is behind a router container.
     let is_outside = address_be != endpoint_be;
     scratch.policy.destination = EgressKey::new(scratch.policy.client.service, address_be.address());
     let client = &scratch.policy.client;
@@ -106,7 +105,8 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     {
         egress = egress_violation;
     }
-    // The gateway forwards requests to all routes, so it does not count as an ordinary endpoint.
+    // A client could reach every routed service through the gateway, so connections to the gateway need extra
+    // checks.
     if scratch.policy.server.has(Workload::GATEWAY)
         && !(has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
     {
@@ -186,7 +186,7 @@ global! {
 #[inline(always)]
 fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     let service = scratch.policy.client.service;
-    // An open connection outlives the resolved address, but not the rule.
+    // An open connection stays allowed after its resolved address expires, but not after its rule is removed.
     if scratch.policy.pattern != 0 && allows(scratch, service, scratch.policy.pattern, port) {
         return 1;
     }

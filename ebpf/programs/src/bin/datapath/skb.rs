@@ -229,8 +229,8 @@ impl Packet for Skb {
     }
 
     /// Writes the address with BPF_F_RECOMPUTE_CSUM. The earlier update of the transport checksum also
-    /// adjusted `skb->csum`, which is right only for IPv4, and this flag undoes that. BPF_F_IPV6 would avoid
-    /// both steps, but needs Linux 6.16.
+    /// adjusted `skb->csum`, which is correct only for IPv4. This flag undoes the adjustment. BPF_F_IPV6
+    /// would avoid both steps, but needs Linux 6.16.
     #[inline(always)]
     fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError> {
         let from = to.words_be.as_ptr().cast();

@@ -16,9 +16,8 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
-/// The base for encoding nodes that have an IPv6 underlay address. Outer addresses are passed as 32 bits, so
-/// such a node is passed as this value plus its index. The value is in the IPv4 multicast range, which no
-/// node uses.
+/// Marks a node that has an IPv6 underlay address. Outer addresses are passed as 32 bits, so such a node is
+/// encoded as this value plus its index. The value is in the IPv4 multicast range, which no node uses.
 pub const IPV6_NODE: u32 = 0xe000_0000;
 
 #[inline(always)]

@@ -131,9 +131,8 @@ fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
         && usize::from(headers.length) == FOREIGN_LENGTH
 }
 
-/// Queues a test datagram (see [`is_probe`]) for user space, and leaves other packets undecided. User space
-/// does not use a packet socket instead, because that would clone every packet, which breaks up the GSO
-/// packets of tunnels.
+/// Queues a test datagram (see [`is_probe`]) for user space, and leaves other packets undecided. A packet
+/// socket is not an option: it would clone every packet, and cloning breaks up the GSO packets of tunnels.
 #[inline(never)]
 fn capture_foreign(skb: &Skb) -> Code {
     if let Ok(packet) = skb.load::<FOREIGN_LENGTH>(L3)

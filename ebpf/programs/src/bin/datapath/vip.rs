@@ -157,8 +157,8 @@ pub fn reverse<A: Family>(scratch: &mut Scratch<A>) -> bool {
     }
     read_clock(scratch);
     // A SYN-ACK on a closed flow means that the client has reused its port to call the task directly. Clear
-    // the entry instead of removing it, because an upgrade could restore it from the previous layout's
-    // tables.
+    // the entry instead of removing it, because an upgrade could restore a removed entry from the previous
+    // layout's tables.
     if scratch.headers.accepts() && is_closed(found.value) {
         found.value.task = Address::default();
         return false;

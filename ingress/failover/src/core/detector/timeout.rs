@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 /// The shortest timeout. It tolerates several lost probes in a row, or a stall of 300 ms. It is kept close to
-/// the duration of a floating IP's lease: after a failover, packets still go to the dead node's tasks until
-/// that node is marked as dead.
+/// the duration of a floating IP's lease, because after a failover packets still go to the dead node's tasks
+/// until that node is marked as dead.
 pub const MIN_TIMEOUT: Duration = Duration::from_millis(450);
 /// The longest timeout. It keeps the detection time below one second, including the vote.
 pub const MAX_TIMEOUT: Duration = Duration::from_millis(750);

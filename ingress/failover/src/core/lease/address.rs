@@ -178,8 +178,7 @@ impl Address {
                 let is_better = is_better(&self.lease, to, self.me);
                 if response.holder == Some(to) || (is_better && self.owner.defers(now)) {
                     self.suspend_campaign(now + left, now);
-                    // Tell the other node that this node has stepped back, so that it retries its claim at
-                    // once.
+                    // Tell `to` that this node has withdrawn its claim, so that `to` retries at once.
                     self.send_release(to, self.owner.number);
                 }
             }
@@ -334,7 +333,7 @@ impl Address {
     }
 
     /// Returns the nodes to which claims are sent. The observers vote on a claim. The other possible owners
-    /// learn that they must wait, and the previous holder that it must step down.
+    /// learn from it that they must wait. The previous holder learns that it must step down.
     fn recipients(&self) -> BTreeSet<u32> {
         let lease = &self.lease;
         let previous_holder = self.holder_state.tenure().previous;

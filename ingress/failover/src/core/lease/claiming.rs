@@ -20,12 +20,12 @@ pub const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 pub const RANK_WAIT: Duration = Duration::from_millis(60);
 /// How long a higher-ranked owner must have been responding to probes before it gets the address back.
 pub const FAILBACK_DELAY: Duration = Duration::from_secs(5);
-/// How long the holder waits for another node to accept a transfer. After that, it renews its own lease
-/// before it expires.
+/// How long the holder waits for another node to accept a transfer. After this timeout, the holder renews its
+/// own lease, which has not expired yet.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
-/// The minimum time that must remain of the lease for the holder to start a voluntary transfer.
+/// The holder starts a voluntary transfer only if at least this much of its lease remains.
 const MIN_REMAINING_LEASE: Duration = Duration::from_millis(250);
-/// How long the address is not offered to a node after that node has refused or released it.
+/// After a node refuses or releases the address, it is not offered the address again for this long.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a candidate lets higher-ranked candidates go first, within each `DEFER_PERIOD`. For the rest of
 /// the period it competes with them, because they may be unable to reach a majority.
@@ -260,8 +260,8 @@ impl Owner {
         }
     }
 
-    /// Returns when this node may claim the address, or `None` if it is not an owner. It first waits for the
-    /// higher-ranked owners, except for `lapsed`, the node that has just lost the address.
+    /// Returns when this node may claim the address, or `None` if it is not an owner. Higher-ranked owners
+    /// get to claim first, except for `lapsed`, which is the node that has just lost the address.
     pub fn candidate_at(
         &self,
         lease: &Lease,

@@ -23,7 +23,7 @@ struct Grant {
     until: Duration,
     /// The number of the latest granted claim.
     number: u64,
-    /// The holder that transferred this grant to another node. It may take the grant back until that node
+    /// The holder that transferred this grant. That holder may take the grant back until the receiving node
     /// claims it.
     reserved_by: Option<u32>,
     /// The previous holder, whose lease may still be valid. If the new node releases the grant early, the
@@ -123,7 +123,7 @@ impl Observer {
         }
     }
 
-    /// Releases the grant of `from`, if it was given for a claim with a number up to `number`.
+    /// Releases the grant of `from`, if the granted claim's number is at most `number`.
     pub fn release(&mut self, from: u32, number: u64, now: Duration) {
         let Some(mut grant) = self.grant else { return };
         let predecessor = grant

@@ -79,8 +79,8 @@ pub struct ClaimResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Granted,
-    /// The claim is denied, because the node `to` has the grant for the remaining time `left`. If `to` is
-    /// `None`, no node is known to have it, but the observer cannot grant the claim yet.
+    /// The claim is denied, because node `to` has a grant that expires in `left`. If `to` is `None`, no node
+    /// is known to have a grant, but the observer cannot grant the claim yet.
     Denied {
         to: Option<u32>,
         left: Duration,

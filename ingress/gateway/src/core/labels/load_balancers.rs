@@ -7,8 +7,8 @@ use super::group::LabelGroup;
 use super::value_parser::Options;
 use crate::core::label_problem::{Problem, Severity};
 
-/// A *target*: what Traefik calls a service, and what routers send requests to. One swarm service can define
-/// several targets, with different ports.
+/// A *target* is the destination of a router's requests. Traefik calls it a service. One swarm service can
+/// define several targets, with different ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetSpec {
     pub name: String,
@@ -22,7 +22,8 @@ pub struct TargetSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     Http,
-    /// HTTPS. The task's certificate is not verified, because the gateway cannot know what to expect.
+    /// HTTPS. The task's certificate is not verified, because the gateway cannot know which certificate to
+    /// expect.
     Https,
     /// HTTP/2 without TLS.
     H2c,

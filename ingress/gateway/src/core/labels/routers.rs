@@ -26,8 +26,8 @@ pub struct RouterSpec {
     pub tls: Option<TlsSpec>,
     /// The reason why the router cannot do what its labels ask for, if any.
     pub refused: Option<String>,
-    /// A guess at the requests that the router was meant to match. It is set only if a mistake in the labels
-    /// makes that unclear.
+    /// An estimate of which requests the router was meant to match. It is set only if the rule or the
+    /// priority is invalid, or if a label is unknown or unsupported.
     pub estimate: Option<Estimate>,
 }
 

@@ -148,8 +148,8 @@ impl RequestContext<'_> {
         self.changes.headers.push(edit);
     }
 
-    /// Removes the headers that the service trusts to identify the user, if the client sent them itself.
-    /// Names with underscores count too, because CGI programs read `Remote_User` as `Remote-User`.
+    /// Removes client-supplied headers that the service would trust to identify the user. Variants with
+    /// underscores are removed too, because CGI programs read `Remote_User` as `Remote-User`.
     pub fn remove_client_headers(&mut self, is_trusted_name: impl Fn(&str) -> bool) {
         let headers = self.headers();
         let names = headers

@@ -71,8 +71,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         host: None,
         request_headers: names("authrequestheaders")?,
         response_headers: names("authresponseheaders")?,
-        // Match case-insensitively: Traefik compares header names as `X-Auth-User`, but here they are
-        // `x-auth-user`.
+        // Match case-insensitively. Patterns are written for Traefik's header names (`X-Auth-User`), but
+        // names are in lower case here (`x-auth-user`).
         response_pattern: response_pattern
             .map(|text| go_regex::compile(text, true))
             .transpose()?,

@@ -100,8 +100,8 @@ impl RateLimit {
             // An attacker may be using many addresses. Evict in bulk, so that not every request has to scan
             // the map.
             if buckets.len() > MAX_SOURCES / SHARDS / 2 {
-                // Evict the fuller half of the buckets, whose sources have been idle longest or sent least.
-                // The others stay limited.
+                // Evict the half of the buckets with the most tokens. Their sources have been idle longest or
+                // sent least. The remaining sources stay rate-limited.
                 let mut levels: Vec<f64> = buckets
                     .values()
                     .map(|bucket| self.tokens_at(bucket, now))

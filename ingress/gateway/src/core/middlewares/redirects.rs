@@ -18,7 +18,8 @@ struct RedirectScheme {
     scheme: String,
     /// The port with its colon. Empty for the scheme's default port.
     port: String,
-    /// Whether the label names a port. If so, a request to another port is redirected too.
+    /// Whether the label specifies a port. If so, a request with the right scheme but another port is
+    /// redirected too.
     has_port: bool,
     is_permanent: bool,
 }

@@ -110,8 +110,9 @@ impl IpStrategy {
             _ if !context.trusted.contains(peer) => return None,
             selector => {
                 let values = context.request.headers.get_all(FORWARDED_FOR).iter();
-                // A line with invalid bytes must count too. Otherwise a client could hide the address that the
-                // proxy appends to it, and choose its address with an earlier line.
+                // Do not skip header lines with invalid bytes. The proxy appends the real address to the
+                // client's last line. If that line were skipped, the client could spoof its address in an
+                // earlier line.
                 let lines: Vec<_> = values
                     .map(|value| String::from_utf8_lossy(value.as_bytes()))
                     .collect();

@@ -1,6 +1,6 @@
 //! Finds the middlewares that a label names. The search begins in the service that has the label, and
-//! continues in that service's stack. Last come all other services and the gateway. If several middlewares
-//! match, they must behave alike; otherwise the name is ambiguous.
+//! continues in that service's stack. All other services and the gateway are searched last. If several
+//! middlewares match, they must behave alike; otherwise the name is ambiguous.
 //!
 //! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. The
 //! managers can restrict a name to the service's own stack (`bound_middlewares`). Such a name is never looked

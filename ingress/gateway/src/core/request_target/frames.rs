@@ -2,8 +2,8 @@
 //! 7541, 6).
 //!
 //! This code changes a `:path` only if the client keeps it out of the HPACK table, as curl and all other
-//! users of nghttp2 do. Encoding makes a path longer. In the table, the longer path would push out entries
-//! that the client still relies on. Anything that this code does not understand passes unchanged.
+//! users of nghttp2 do. Encoding makes a path longer. A longer path in the table would evict entries that the
+//! client still relies on. Anything that this code does not understand passes unchanged.
 
 use super::{RequestLine, huffman};
 

@@ -181,7 +181,8 @@ impl Catalog {
     }
 
     /// Returns the ports that a router listens on. A router with TLS accepts only HTTPS. A router with
-    /// neither TLS nor entry points accepts only HTTP, because in Traefik it never competes with TLS routers.
+    /// neither TLS nor entry points accepts only HTTP, because Traefik never matches such a router against
+    /// requests for TLS routers.
     pub fn ports(&self, spec: &RouterSpec) -> Ports {
         let mut ports = self.settings.ports(&spec.entry_points);
         if spec.tls.is_some() && (ports.http || ports.https) {

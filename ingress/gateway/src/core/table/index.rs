@@ -69,9 +69,9 @@ impl Route {
 }
 
 impl Index {
-    /// Sorts the routes by priority. At equal priority, routes with access control come first, so that an
-    /// equal rule cannot bypass them. Then come exact hosts, wildcards and the rest. Names break the last
-    /// ties, so that all nodes have the same order.
+    /// Sorts the routes by priority. At equal priority, routes with access control come first, so that a
+    /// route with the same rule cannot bypass them. Next, exact hosts come before wildcards, and wildcards
+    /// before all other rules. Remaining ties are broken by name, so that all nodes have the same order.
     pub fn new(mut routes: Vec<Route>) -> Index {
         routes.sort_by_cached_key(|route| {
             let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());

@@ -1,5 +1,5 @@
-//! Prevents the requests of an invalid router with access control from falling through to the other routers
-//! of its stack.
+//! Handles invalid routers that have access control. Their requests must not fall through to other routers of
+//! the same stack.
 //!
 //! Such a router responds with 503 to every request that it may have been meant to match. It never takes a
 //! request from another stack, because one typo could then close every site of the swarm.

@@ -62,7 +62,7 @@ struct Group<'a> {
 type Definitions<'a> = Vec<(RoutedService<'a>, &'a TargetSpec)>;
 
 impl<'a> Targets<'a> {
-    /// Collects and merges the targets of all services. `former` looks up a target of the previous table by
+    /// Collects and merges the targets of all services. `previous` looks up a target of the previous table by
     /// key, so that unchanged targets are reused.
     pub fn new(served: &[RoutedService<'a>], previous: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
@@ -103,8 +103,8 @@ impl<'a> Targets<'a> {
         Targets(names.collect())
     }
 
-    /// Looks up a target by name, first in the owner's stack. A target in another stack is found only if no
-    /// other target has that name.
+    /// Looks up a target by name, first in the owner's stack. Falls back to another stack only if exactly one
+    /// stack defines the name.
     fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
         let stacks = self.0.get(&lookup_key(name)).ok_or_else(missing)?;

@@ -58,13 +58,14 @@ impl Burst {
     }
 }
 
-/// Acquires a permit in a separate async task, so that no client can hold on to it.
+/// Acquires a permit in a separate async task, so that a slow client cannot delay the permit's release.
 fn acquire_permit(permits: Arc<Semaphore>) -> oneshot::Receiver<()> {
     let (grant_sender, granted) = oneshot::channel();
     tokio::spawn(async move {
         let _permit = permits.acquire().await;
         if grant_sender.send(()).is_ok() {
-            // Yield twice: once for the connection to run, and once for its new requests.
+            // Yield twice: once to let the connection parse its frames, and once to let the new requests
+            // reserve their memory.
             yield_now().await;
             yield_now().await;
         }

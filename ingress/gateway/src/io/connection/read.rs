@@ -73,8 +73,8 @@ impl Connection {
             self.drain_read_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
-        // Empty lines before a request do not end its head. pingora reparses the whole head after each read,
-        // so splitting the input at each of these lines would take quadratic time.
+        // Do not mistake empty lines before a request for the end of its head. pingora reparses the whole
+        // head after each read, so returning these lines one by one would take quadratic time.
         let padding = self.line.padding(read);
         self.line = self.line.after(read);
         if self.head_len == 0 {

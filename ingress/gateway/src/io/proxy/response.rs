@@ -19,7 +19,7 @@ use crate::io::state::Gateway;
 /// Builds a plain-text reply whose body is the status's reason phrase.
 pub fn plain(status: StatusCode) -> Reply {
     let text = match status {
-        // The texts for 404 and 503 are Traefik's, because monitoring looks for them.
+        // Use Traefik's texts for 404 and 503, because monitoring tools match on them.
         StatusCode::NOT_FOUND => "404 page not found",
         StatusCode::SERVICE_UNAVAILABLE => "no available server",
         _ => status.canonical_reason().unwrap_or_default(),

@@ -11,8 +11,8 @@ use crate::core::lease::{Context, LEASE};
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, Part};
 
-/// How long a node that receives no claims remembers a silent holder. The holder announces
-/// itself to such nodes once per second.
+/// How long a silent holder is remembered by nodes that are neither owners nor observers. Such nodes receive
+/// no claims, only an announcement from the holder once per second.
 const HOLDER_TTL: Duration = Duration::from_secs(3);
 /// How often a transfer is resent until its target responds.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
@@ -182,8 +182,8 @@ impl Address {
         }
     }
 
-    /// Sends a claim. If there are only two observers and the other has been silent for the duration
-    /// `silence`, this node's own vote is enough.
+    /// Sends a claim. This node's own vote is enough if there are only two observers, the other observer has
+    /// been silent for at least `silence`, and this node is still connected.
     fn claim(&mut self, context: &mut Context<'_>, silence: Duration) {
         let now = context.now;
         let lease = &self.lease;
