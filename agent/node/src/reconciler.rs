@@ -155,8 +155,8 @@ impl Reconciler {
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
-            // The queue has room for the result of each action in flight. If it fills up, a worker only has
-            // to wait.
+            // Each running action sends one result. If the queue is full, the sender waits, and no result is
+            // lost.
             results: mpsc::channel(1024),
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),

@@ -223,7 +223,8 @@ impl Swarm {
         }
     }
 
-    /// Lets every node follow its assignments.
+    /// Simulates the nodes: reports that each assigned task has reached its desired state. Returns whether
+    /// anything was reported.
     fn report(&mut self) -> bool {
         let mut reports: std::collections::BTreeMap<String, Vec<TaskReport>> = Default::default();
         for task in self.state.tasks.values() {

@@ -40,9 +40,8 @@ fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     (is_vip_mode(endpoint), ports)
 }
 
-/// Whether the task is on the networks that the service lists outside of its task template (the deprecated
-/// `spec.networks`). Skips the ingress network, which comes first in a task with published ports. Gateway
-/// tasks always match, because they join networks while they run.
+/// Whether the task's networks match the deprecated `spec.networks`, ignoring the ingress network. Always
+/// true if the task template lists networks, or for the gateway, whose tasks join networks while they run.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

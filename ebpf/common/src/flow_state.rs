@@ -13,8 +13,8 @@ pub const TCP_SYN: u8 = 2;
 pub const TCP_RST: u8 = 4;
 pub const TCP_ACK: u8 = 16;
 
-/// `FlowValue::sequence` is updated only after this many bytes of the client's data, so that few packets
-/// write to the flow.
+/// `FlowValue::sequence` is updated each time the task has acknowledged this many more bytes, so that few
+/// packets write to the flow.
 const SEQUENCE_STEP: u32 = 1 << 16;
 /// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers `SEQUENCE_STEP` plus
 /// unacknowledged data.

@@ -151,6 +151,8 @@ pub const ENDPOINT_SERVING: u32 = 1;
 pub const ENDPOINT_ENCRYPTED: u32 = 2;
 /// `EndpointValue::flags`: network policy applies to the endpoint, so its traffic is checked and tracked.
 pub const ENDPOINT_POLICY: u32 = 4;
+/// `EndpointValue::flags`: the endpoint's container is local, and cannot forward packets for its own address.
+pub const ENDPOINT_LEAF: u32 = 8;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]

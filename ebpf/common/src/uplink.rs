@@ -12,7 +12,8 @@ pub const UPLINK_SECONDARY: u16 = 8;
 /// A default route leads out of this interface.
 pub const UPLINK_DEFAULT_ROUTE: u16 = 16;
 
-/// `UPLINKS`, by interface index. An interface without an entry has no flags.
+/// A value of the map `UPLINKS`, whose key is the interface index. An interface without an entry has no
+/// flags.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct UplinkValue {

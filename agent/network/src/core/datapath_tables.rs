@@ -17,7 +17,7 @@ use skep_ebpf_loader::{
 };
 use skep_model::{
     Address, Assignments, EndpointAssignment, IngressMode, IpamConfig, MTU_OPTION, NetworkAssignment,
-    NetworkId, PortConfig, PublishMode, PublishedServiceAssignment, parse_ip, v4, v6,
+    NetworkId, PortConfig, PublishMode, PublishedServiceAssignment, TaskState, parse_ip, v4, v6,
 };
 use skep_orchestrator::network::ingress_ipv6;
 
@@ -286,10 +286,12 @@ fn endpoint_entries(
     // Local endpoints come from the driver, not from the managers. A task's network must work before the
     // task's process starts, and before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
+    let leaves = leaf_addresses(inputs.assignments);
     for local in inputs.locals.values() {
         let local_endpoint = LocalEndpoint {
             ifindex: local.ifindex,
             container: local.container,
+            is_leaf: leaves.contains(&(&local.network_id, local.address)),
         };
         for address in local.addresses() {
             let entry = EndpointEntry {
@@ -316,6 +318,18 @@ fn endpoint_entries(
         }
     }
     entries.into_values().collect()
+}
+
+/// Returns the IPv4 addresses of this node's tasks without `NET_ADMIN`, by network. The capabilities of
+/// standalone containers are unknown. Ended tasks are omitted, because their addresses may have been reassigned.
+fn leaf_addresses(assignments: &Assignments) -> BTreeSet<(&NetworkId, Ipv4Addr)> {
+    let tasks = assignments.tasks.values().filter(|task| {
+        task.observed_state <= TaskState::Running as i32 && !task.spec.container.has_net_admin()
+    });
+    tasks
+        .flat_map(|task| &task.networks)
+        .filter_map(|attached| Some((&attached.network_id, v4(&attached.addresses)?)))
+        .collect()
 }
 
 fn service_entries(

@@ -32,8 +32,8 @@ use crate::io::scan;
 use crate::io::tracer::Changes;
 use crate::options::Options;
 
-/// The min number of paths for which [`delta::barrier`] is used. With fewer paths, checking all timestamps a
-/// second time is faster than waiting for the clock's next tick.
+/// With at least this many paths, a frozen pass waits for [`delta::barrier`] (up to 10 ms), which may save
+/// the second scan. With fewer, scanning again is faster.
 const MIN_NAMES_FOR_BARRIER: usize = 2000;
 
 /// The statistics of a pass. Sizes are in bytes.

@@ -194,7 +194,8 @@ impl Transfer<'_> {
         self.conn.send(path, Body::Resize(size))
     }
 
-    /// Returns the numbers of the files that could not be opened any more.
+    /// Sends the changed blocks. Returns the indexes in `replica.files` of the files that were removed or
+    /// replaced since the scan.
     fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
         let replica = Mutex::new(replica);
         let missed = Mutex::new(HashSet::new());

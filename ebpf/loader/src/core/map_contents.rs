@@ -7,11 +7,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
-    ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED,
-    NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_INGRESS,
-    OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, RouterValue, RuleKey, SourceKey, SourceValue,
-    UNREACHABLE_NODE, UplinkValue, Workload,
+    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_LEAF,
+    ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6,
+    NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue,
+    OWN_DEDICATED, OWN_INGRESS, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, RouterValue, RuleKey,
+    SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload,
 };
 
 use crate::core::uplinks::uplinks;
@@ -197,7 +197,12 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
         } else {
             0
         };
-        let flags = serves | encrypted(contents, entry.vni, entry.address);
+        let leaf = if entry.local.is_some_and(|local| local.is_leaf) {
+            ENDPOINT_LEAF
+        } else {
+            0
+        };
+        let flags = serves | leaf | encrypted(contents, entry.vni, entry.address);
         let tail = entry.local.and_then(|local| tails.get(&local.ifindex));
         let tail = tail.copied().unwrap_or_default();
         add_endpoint(contents, entry, endpoint, (vip, flags, tail));

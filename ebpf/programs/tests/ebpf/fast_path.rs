@@ -1,5 +1,5 @@
-//! Tests the fast path that unpacks VXLAN without the VXLAN device, for small packets and for UDP. The fast
-//! path must keep packets in order, and must drop forged packets.
+//! Tests the fast path that unpacks VXLAN without the VXLAN device. The fast path must keep packets in order,
+//! and must drop forged packets.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;
@@ -56,7 +56,7 @@ fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) 
 }
 
 #[test]
-fn small_packets_use_fast_path_without_reordering() {
+fn large_packets_use_fast_path_only_to_a_leaf() {
     let mut lab = lab();
     let endpoint = lab.containers[0].endpoints[0].local.expect("local");
     let delivered = Verdict::Redirect {
@@ -68,6 +68,15 @@ fn small_packets_use_fast_path_without_reordering() {
     let peer = node_address(2);
     let small = inner(TCP, 64);
     let big = inner(TCP, 1000);
+    let (verdict, bytes) = arrive(&mut lab, peer, &big);
+    assert_eq!(verdict, delivered);
+    assert_eq!(Frame::read(&bytes).payload, big.payload);
+
+    lab.containers[0].endpoints[0].local = Some(LocalEndpoint {
+        is_leaf: false,
+        ..endpoint
+    });
+    lab.sync();
     let (verdict, bytes) = arrive(&mut lab, peer, &small);
     assert_eq!(verdict, delivered);
     let out = Frame::read(&bytes);

@@ -304,6 +304,7 @@ impl Lab {
                 local: Some(LocalEndpoint {
                     ifindex: host.ifindex(&veth),
                     container: number,
+                    is_leaf: true,
                 }),
             });
         }

@@ -282,6 +282,7 @@ fn local_endpoints_are_added_before_managers_confirm() {
     let connected = LocalEndpoint {
         ifindex: 31,
         container: 31,
+        is_leaf: false,
     };
     let expected = EndpointEntry {
         vni: 4097,
@@ -290,6 +291,28 @@ fn local_endpoints_are_added_before_managers_confirm() {
         local: Some(connected),
     };
     assert_eq!(built.tables.endpoints, [expected]);
+}
+
+#[test]
+fn only_running_tasks_without_net_admin_are_leaves() {
+    let is_leaf = |capability: &str, state: TaskState| {
+        let mut task = skep_model::TaskAssignment {
+            observed_state: state as i32,
+            networks: vec![skep_model::NetworkAttachment {
+                network_id: "net".into(),
+                addresses: vec![address(9).into()],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        task.spec.container.capability_add.push(capability.into());
+        let assignments = Assignments::from_iter([network(), Assignments::single(task)]);
+        let built = build_with(&assignments, &[], &[local(9, 31)]);
+        built.tables.endpoints[0].local.unwrap().is_leaf
+    };
+    assert!(is_leaf("CAP_CHOWN", TaskState::Running));
+    assert!(!is_leaf("CAP_NET_ADMIN", TaskState::Running));
+    assert!(!is_leaf("CAP_CHOWN", TaskState::Failed));
 }
 
 #[test]

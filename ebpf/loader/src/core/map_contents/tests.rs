@@ -23,6 +23,7 @@ fn tables(backends: Vec<IpAddr>) -> Tables {
                 Some(LocalEndpoint {
                     ifindex: 7,
                     container: 9,
+                    is_leaf: true,
                 }),
             ),
             endpoint(4, None),

@@ -1,24 +1,26 @@
 //! The fast path adds and removes VXLAN headers directly in eBPF. It bypasses the VXLAN device and the node's
 //! network stack, which cause most of the cost of a small packet.
 //!
-//! Incoming packets above a size limit still go through the device. There the kernel merges the segments of a
-//! stream (GRO), which saves more than the fast path does. After a large packet, the small packets of that
-//! stream also use the device for a while. This keeps the packets in order.
+//! A large incoming TCP packet may be a GSO packet. Its tunnel offload flags survive decapsulation, because
+//! bpf_skb_adjust_room() does not clear them. A socket ignores them, but a NIC would segment the packet
+//! wrongly. So large packets take the fast path only to a container that cannot forward them. Other large
+//! packets go through the device. The small packets of their stream follow them for a while, to keep the
+//! order.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{BULK_SLOTS, DropReason, MESH_REPLY, OVERLAY};
+use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLAY};
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::family::Family;
-use crate::maps::{BULK, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni, mesh_vni_forwarded};
+use crate::maps::{BULK, ENDPOINTS, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni, mesh_vni_forwarded};
 use crate::skb::Skb;
-use crate::transmit::out_by_tunnel;
+use crate::transmit::{endpoint_key, out_by_tunnel};
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 #[map]
@@ -136,10 +138,24 @@ pub fn accepts(context: &TcContext) -> bool {
     let is_big = is_gso || u16::from_be(frame.word_be(INNER + 2)) > MAX_SMALL_LEN;
     // SAFETY, for both accesses: the value is one integer that any CPU may write.
     let before_ms = unsafe { *last_ms };
+    if !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS {
+        return true;
+    }
+    if is_leaf(vni, frame.double_be(INNER + 16)) {
+        return true;
+    }
     if is_big && before_ms != now_ms {
         unsafe { *last_ms = now_ms };
     }
-    !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS
+    false
+}
+
+/// Whether the endpoint has [`ENDPOINT_LEAF`]. This is a separate function to save stack.
+#[inline(never)]
+fn is_leaf(vni: u32, address_be: u32) -> bool {
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
+    let endpoint = unsafe { ENDPOINTS.get(endpoint_key(vni, address_be)) };
+    endpoint.is_some_and(|endpoint| endpoint.flags & ENDPOINT_LEAF != 0)
 }
 
 #[inline(always)]

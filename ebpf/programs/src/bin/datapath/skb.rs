@@ -162,7 +162,9 @@ impl Skb {
     #[inline(always)]
     pub fn unwrap(&mut self, bytes: usize) -> Result<(), AccessError> {
         let difference = -(bytes as i32);
-        check(unsafe { bpf_skb_adjust_room(self.0, difference, BPF_ADJ_ROOM_MAC, 0) })
+        // Without the flag, the kernel would add the removed bytes to a GSO packet's segment size.
+        let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
+        check(unsafe { bpf_skb_adjust_room(self.0, difference, BPF_ADJ_ROOM_MAC, flags) })
     }
 
     /// Truncates or extends the packet, and resets its offloads.
