@@ -125,7 +125,7 @@ mod tests {
                 .labels
                 .extend(before.map(|rules| (EGRESS_LABEL.into(), rules.into())));
             let mut task = Task {
-                spec: service.spec.task.clone().into(),
+                spec: service.spec.task.clone(),
                 ..Task::default()
             };
             task.service.labels.clone_from(&service.spec.labels);
