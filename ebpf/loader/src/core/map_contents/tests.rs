@@ -61,7 +61,7 @@ fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
     assert_eq!(before.endpoints[&key(4097, ip(2))].backends, 2);
     let after = build_contents(&tables(vec![ip(4)]), &before.endpoints);
     let endpoint = after.endpoints[&key(4097, ip(3))];
-    assert_eq!((endpoint.vip, endpoint.flags), (address(ip(2)), 0));
+    assert_eq!((endpoint.vip, endpoint.flags), (address(ip(2)), ENDPOINT_LEAF));
     assert_eq!(after.sources.values().next().map(|s| s.vip), Some(address(ip(2))));
     assert_eq!(after.interfaces[&7].vip, address(ip(2)));
     let mut gone = tables(vec![]);
