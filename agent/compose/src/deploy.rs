@@ -251,7 +251,8 @@ async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> any
             let id = ids.get(&(kind, reference.name.clone())).or(external);
             reference.id = id
                 .with_context(|| format!("{} is missing", reference.name))?
-                .clone();
+                .as_str()
+                .into();
         }
     }
     Ok(())

@@ -18,7 +18,7 @@ use skep_host::error_format::chain;
 use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
-use skep_model::{Change, NodeId, PayloadKind, UpdatePayload};
+use skep_model::{Change, NodeId, PayloadKind, SecretOrConfigId, UpdatePayload};
 use skep_orchestrator::health::{Disks, HealthIssue, Observations, find};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ struct Alerter<'a> {
     node_id: &'a NodeId,
     manager: &'a Manager,
     /// Id of the secret that holds the webhook.
-    secret_id: String,
+    secret_id: SecretOrConfigId,
     tracker: AlertTracker,
     cache: health::Cache,
     /// The disk usage of each node, by node id.

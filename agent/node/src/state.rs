@@ -15,7 +15,7 @@ use skep_host::docker_socket;
 use skep_host::setting::Setting;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{Managers, NodeDescription, NodeId};
+use skep_model::{ClusterId, Managers, NodeDescription, NodeId};
 use skep_monitoring::{DataRoot, HostContext};
 use skep_network::{Driver, Network, NetworkCleanup};
 use skep_orchestrator::docker_socket::Sockets;
@@ -102,7 +102,7 @@ impl AgentContext {
 #[derive(Clone)]
 pub struct MemberChannels {
     pub node_id: NodeId,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// Routable address of this node, without port.
     pub address: String,
     /// The address for overlay traffic. If it is empty, `address` is used.
@@ -313,7 +313,7 @@ impl MemberChannels {
     pub fn for_tests() -> MemberChannels {
         let identity = Identity {
             node_id: "n1".into(),
-            cluster_id: "c1".to_string(),
+            cluster_id: "c1".into(),
             role: skep_model::Role::Worker,
             raft_id: 0,
             cert_pem: String::new(),

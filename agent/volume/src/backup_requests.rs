@@ -81,7 +81,7 @@ pub enum Request {
     },
     /// Returns a [`JobRow`] for each job, oldest first.
     Jobs,
-    Cancel(String),
+    Cancel(VolumeJobId),
     /// Returns a [`choices::VolumeDescription`] of the volume with this name or id.
     DescribeVolume(String),
     ChooseVolume(ChooseRequest),
@@ -108,11 +108,11 @@ pub enum ProbeResult {
 /// A volume's node, consistency group and services.
 #[derive(Serialize, Deserialize)]
 pub struct VolumeLocation {
-    pub swarm: String,
+    pub swarm: ClusterId,
     pub node_id: NodeId,
     pub node: String,
     /// The volume's id; empty if it has no record.
-    pub id: String,
+    pub id: VolumeId,
     /// The volumes that are saved at one point in time.
     pub volumes: Vec<String>,
     /// The services that run with these volumes.
@@ -121,7 +121,7 @@ pub struct VolumeLocation {
 
 #[derive(Serialize, Deserialize)]
 pub struct JobRow {
-    pub id: String,
+    pub id: VolumeJobId,
     pub kind: String,
     pub node: String,
     pub volumes: Vec<String>,
@@ -219,7 +219,7 @@ pub async fn handle_request(
             backup_at,
             recovery_point,
         } => {
-            let id = object_id(rand::random());
+            let id = VolumeJobId::from(object_id(rand::random()));
             let node_id = node_id.unwrap_or_else(|| local_node_id.clone());
             let job = VolumeJob {
                 id: id.clone(),

@@ -126,7 +126,7 @@ async fn run_job(job: Job) {
     let id = &requested.id;
     let kind = requested.kind().as_str();
     let volumes = &requested.volumes;
-    tracing::info!(id, kind, ?volumes, "beginning a job on volumes");
+    tracing::info!(%id, kind, ?volumes, "beginning a job on volumes");
     let work = async {
         let result = match requested.kind() {
             VolumeJobKind::Backup => save::run(&job).await,
@@ -139,7 +139,7 @@ async fn run_job(job: Job) {
             Ok(text) => (VolumeJobPhase::Done, truncate(text), String::new()),
             Err(error) => (VolumeJobPhase::Failed, String::new(), truncate(error.text)),
         };
-        tracing::info!(id, kind, text, error, "a job on volumes has ended");
+        tracing::info!(%id, kind, text, error, "a job on volumes has ended");
         job.report.send_modify(|report| {
             report.set_phase(phase);
             (report.status.text, report.status.error, report.status.done_bytes) = (text, error, 0);

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{LocalImage, NodeId};
+use skep_model::{ClusterId, LocalImage, NodeId};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
 
@@ -22,7 +22,7 @@ pub trait FetchImage: Send + Sync {
 #[derive(Clone)]
 pub struct NodeContext {
     pub node_id: NodeId,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The node's routable address, without a port.
     pub address: String,
     pub state_dir: PathBuf,

@@ -61,7 +61,7 @@ async fn run_move(
         volumes,
         ..
     } = assignment.borrow().clone();
-    tracing::info!(id, is_source, ?volumes, "taking part in a move of volumes");
+    tracing::info!(%id, is_source, ?volumes, "taking part in a move of volumes");
     let status = watch::Sender::new(MoveStatus::default());
     let host = Host::new(store, context.clone(), listener, assignment.clone());
     let work = async {

@@ -24,7 +24,9 @@ use skep_manager::run_while_leader;
 use skep_manager::{Clock, Manager};
 use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
-use skep_model::{Assignments, Change, ReplicationAssignment, ReplicationStatus, ReportReplication};
+use skep_model::{
+    Assignments, Change, ReplicationAssignment, ReplicationId, ReplicationStatus, ReportReplication,
+};
 use skep_orchestrator::volume::replication::plan::plan;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -96,7 +98,7 @@ fn generation_of(assignments: &Assignments) -> u64 {
 async fn reconcile<C, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(u64, watch::Receiver<ReplicationAssignment>) -> C,
-    sweep: impl Fn(Arc<Assignments>, BTreeSet<String>) -> S,
+    sweep: impl Fn(Arc<Assignments>, BTreeSet<ReplicationId>) -> S,
 ) where
     C: Future<Output = ()> + Send + 'static,
     S: Future<Output = Result<(), VolumeError>>,
@@ -154,7 +156,7 @@ async fn run_replication(
         ..
     } = assignment.borrow().clone();
     tracing::info!(
-        id,
+        %id,
         is_source,
         ?volumes,
         peer = peer.name,

@@ -8,16 +8,12 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 #[derive(Default)]
-pub struct TaskSet<T>(BTreeMap<String, (watch::Sender<T>, AbortOnDropHandle<()>)>);
+pub struct TaskSet<K, T>(BTreeMap<K, (watch::Sender<T>, AbortOnDropHandle<()>)>);
 
-impl<T: Clone + PartialEq> TaskSet<T> {
+impl<K: Clone + Ord, T: Clone + PartialEq> TaskSet<K, T> {
     /// Starts, updates and drops tasks so that they match the assignments. Returns the keys of the
     /// assignments that are gone.
-    pub fn sync<F>(
-        &mut self,
-        assignments: &BTreeMap<String, T>,
-        start: impl Fn(watch::Receiver<T>) -> F,
-    ) -> Vec<String>
+    pub fn sync<F>(&mut self, assignments: &BTreeMap<K, T>, start: impl Fn(watch::Receiver<T>) -> F) -> Vec<K>
     where
         F: Future<Output = ()> + Send + 'static,
     {

@@ -14,6 +14,7 @@ mod task_filter;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_common::chain;
+use skep_model::AttachmentId;
 use skep_orchestrator::labels::Scope;
 
 use crate::core::container::{self, EndpointRequest, NewAttachment, TASK_LABEL};
@@ -333,9 +334,9 @@ pub async fn release_attachments(api: &Api, attachments: &[NewAttachment]) {
     }
 }
 
-async fn release_attachment(api: &Api, attachment: &str) {
+async fn release_attachment(api: &Api, attachment: &AttachmentId) {
     if let Err(error) = api.daemon.detach(attachment).await {
-        tracing::warn!(error = %chain(&error), attachment, "cannot release a network attachment");
+        tracing::warn!(error = %chain(&error), %attachment, "cannot release a network attachment");
     }
 }
 

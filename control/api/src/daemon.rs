@@ -15,7 +15,8 @@ use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NetworkId, NodeId, NodeUsageStats,
+    Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, NetworkAssignment, NetworkId,
+    NodeId, NodeUsageStats,
 };
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
@@ -47,7 +48,7 @@ pub enum Membership {
 #[derive(Clone, Debug)]
 pub struct Member {
     pub node_id: NodeId,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// Routable address of this node, without port.
     pub address: String,
     /// The last known managers, as `(node id, host:port)`.
@@ -112,7 +113,7 @@ pub struct HostPort {
 /// A new attachment of a plain container to a network.
 #[derive(Clone, Debug)]
 pub struct GrantedAttachment {
-    pub attachment_id: String,
+    pub attachment_id: AttachmentId,
     /// The assigned addresses, without prefix lengths.
     pub addresses: Addresses,
     pub network: NetworkAssignment,
@@ -164,9 +165,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
         requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError>;
     /// Records which container owns an address that [`Self::attach`] has reserved.
-    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError>;
+    async fn confirm_attachment(
+        &self,
+        attachment_id: &AttachmentId,
+        container_id: &str,
+    ) -> Result<(), ApiError>;
     /// Releases a reserved address, for example if the container could not be created.
-    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError>;
+    async fn detach(&self, attachment_id: &AttachmentId) -> Result<(), ApiError>;
     /// Connects to a port inside the container of a task of this node.
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
     /// The socket paths that replace Docker's socket in containers that mount it.

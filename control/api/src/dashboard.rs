@@ -49,7 +49,7 @@ async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(
     })?;
     let change = CreatePayload {
         kind: PayloadKind::Secret.into(),
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: PayloadSpec {
             name: SECRET_NAME.to_string(),
             labels: [(CERTIFICATE_LABEL.to_string(), String::new())].into(),

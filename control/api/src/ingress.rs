@@ -11,7 +11,7 @@ use skep_model::api::ingress::{
     ServiceIpv6, SetAllowList, SetIpv6,
 };
 use skep_model::id::object_id;
-use skep_model::{Change, CreateFloatingIp, FloatingIpSpec, MoveFloatingIp, RemoveFloatingIp};
+use skep_model::{Change, CreateFloatingIp, FloatingIpId, FloatingIpSpec, MoveFloatingIp, RemoveFloatingIp};
 use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::network::{allow_list, ingress_ipv6};
 use skep_orchestrator::state::{node_name, uses_ingress};
@@ -37,7 +37,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
         constraints,
     } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let id = object_id(rand::random());
+    let id = FloatingIpId::from(object_id(rand::random()));
     let create = CreateFloatingIp {
         id: id.clone(),
         spec: FloatingIpSpec {

@@ -66,7 +66,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     let root = state.cluster.as_ref().map_or("", |cluster| &cluster.root_ca_cert);
     let text = token::generate(root, rand::random());
     let record = JoinToken {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         role: role as i32,
         digest: token_digest(&text),
         created_at: 0,
@@ -89,7 +89,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
 
 pub async fn remove(api: &Api, id: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let id = id.to_string();
+    let id = id.into();
     manager
         .propose(Change::RemoveJoinToken(RemoveJoinToken { id }))
         .await?;

@@ -6,7 +6,9 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde_json::json;
 use skep_model::id::object_id;
-use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, UpdatePayload};
+use skep_model::{
+    Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, SecretOrConfigId, UpdatePayload,
+};
 use skep_orchestrator::labels::Scope;
 
 use crate::core::dto::secret_config::{PayloadDto, payload_dto};
@@ -98,7 +100,7 @@ async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut b
         return Err(not_implemented("a secret driver"));
     }
     labels::check(api, scope(kind), &spec.labels, None)?;
-    let id = object_id(rand::random());
+    let id = SecretOrConfigId::from(object_id(rand::random()));
     let change = CreatePayload {
         kind: kind.into(),
         id: id.clone(),

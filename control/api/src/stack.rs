@@ -140,7 +140,7 @@ fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> 
     // The secrets and configs may not exist yet, so only their targets are checked.
     let container = &mut spec.task.container;
     for reference in container.secrets.iter_mut().chain(&mut container.configs) {
-        reference.id.clone_from(&reference.name);
+        reference.id = reference.name.as_str().into();
     }
     check_targets(container).map_err(|rejection| ApiError::from(&rejection))?;
     container.secrets.clear();

@@ -64,7 +64,7 @@ async fn key(api: &Api, body: Incoming) -> ApiResult {
     let key = BackupKey::new(rand::random()).text();
     let change = CreatePayload {
         kind: PayloadKind::Secret.into(),
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: PayloadSpec {
             name: KEY_SECRET.to_string(),
             data: key.clone().into(),

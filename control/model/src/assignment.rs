@@ -22,12 +22,13 @@ use crate::address::Address;
 use crate::cloud_provider::ProviderStatus;
 use crate::container::Driver;
 use crate::copy_on_write::Shared;
+use crate::id::{AttachmentId, ClusterId, FloatingIpId};
 use crate::json::{Labels, StringEnum};
 use crate::manager_roster::ManagerId;
 use crate::network::IpamConfig;
 use crate::policy::{EGRESS_LABEL, WorkloadAssignment};
 use crate::time::{Nanos, Timestamp};
-use crate::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::{NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId};
 
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many
 /// entries, and a node's complete set of assignments.
@@ -47,8 +48,8 @@ pub struct CommitProof {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct SwarmAssignment {
-    #[prost(string, tag = "1")]
-    pub cluster_id: String,
+    #[prost(message, required, tag = "1")]
+    pub cluster_id: ClusterId,
     /// The key that nodes sign their probes with.
     #[prost(bytes = "vec", tag = "2")]
     pub probe_key: Vec<u8>,
@@ -214,9 +215,10 @@ impl StringEnum for IngressMode {
 /// A floating IP, with the nodes that may hold it (owners) and the nodes that grant its lease (observers).
 /// The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct FloatingIpAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
     /// The number that identifies the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "2")]
     pub index: u32,
@@ -439,9 +441,10 @@ pub struct TaskAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct AttachmentAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: AttachmentId,
     #[prost(message, required, tag = "2")]
     pub network: NetworkAttachment,
     #[prost(string, tag = "3")]
@@ -546,9 +549,10 @@ pub struct HostTask {
 /// A certificate with its key. Like secrets, it is never written to disk on a node.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
+#[prost(prost_path = "crate::wire")]
 pub struct CertificateAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: SecretOrConfigId,
     #[prost(string, tag = "2")]
     pub name: String,
     /// The certificate chain and the private key.
@@ -570,9 +574,10 @@ impl fmt::Debug for CertificateAssignment {
 
 /// The gateway's response to an ACME challenge for a domain.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ChallengeAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: SecretOrConfigId,
     #[prost(string, tag = "2")]
     pub domain: String,
     #[prost(string, tag = "3")]

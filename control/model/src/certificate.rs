@@ -1,13 +1,14 @@
 //! The contents of a node's certificate: node id, swarm id, Raft id and time of issue.
 //! `control/orchestrator/src/authorization.rs` decides what the node may do.
 
+use crate::id::ClusterId;
 use crate::{LogPosition, NodeId, Role};
 
 /// The node that a certificate is issued to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub node_id: NodeId,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
     /// The log position of the swarm's state when the certificate was issued. At that position, the state

@@ -21,11 +21,12 @@ use crate::address::Address;
 use crate::cluster::ClusterSpec;
 use crate::cron::RunService;
 use crate::deny_list::UpdateDenyList;
+use crate::id::AttachmentId;
 use crate::network::NetworkSpec;
 use crate::policy::IsolateNetwork;
 use crate::time::Timestamp;
 use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
-use crate::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::{NetworkId, NodeId, ServiceId, TaskId, VolumeId};
 
 /// One command in the Raft log. Tag 1000 is reserved for log entries with several commands
 /// (`control/manager/src/raft/batch.rs`).
@@ -430,7 +431,7 @@ pub enum TaskAction {
     /// Recovers the volume with this id, whose data has vanished. Increases the volume's generation, the
     /// counter that says which data is valid.
     #[prost(string, tag = "21")]
-    RecoverVolume(String),
+    RecoverVolume(VolumeId),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -550,8 +551,8 @@ pub struct TaskReport {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct CreateAttachment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: AttachmentId,
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
     /// The network's id or name.
@@ -577,8 +578,8 @@ pub struct CreateAttachment {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct UpdateAttachment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: AttachmentId,
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
     #[prost(string, optional, tag = "3")]

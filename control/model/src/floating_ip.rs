@@ -7,6 +7,7 @@
 use prost::Message;
 
 use crate::NodeId;
+use crate::id::FloatingIpId;
 use crate::object::Meta;
 
 /// The user's settings for a floating IP.
@@ -24,9 +25,10 @@ pub struct FloatingIpSpec {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct FloatingIp {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -50,17 +52,19 @@ pub struct FloatingIp {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreateFloatingIp {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
     #[prost(message, required, tag = "2")]
     pub spec: FloatingIpSpec,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemoveFloatingIp {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
 }
 
 /// Sets the owners and observers of floating IPs, as the leader has planned them. An entry whose precondition
@@ -72,9 +76,10 @@ pub struct RankFloatingIps {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct IngressRank {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
     /// The floating IP's epoch when this entry was planned.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
@@ -88,8 +93,8 @@ pub struct IngressRank {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct MoveFloatingIp {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
 }

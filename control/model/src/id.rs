@@ -1,5 +1,4 @@
-//! The id types of nodes, services, tasks and networks. Also generates the ids of all objects, with the same
-//! length and characters as in Swarm.
+//! An id type for each kind of object. Also generates ids, with the same length and characters as in Swarm.
 //!
 //! Raft and node numbers come from counters in the replicated state and are never reused.
 
@@ -7,16 +6,20 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
 
+use bytes::{Buf, BufMut};
+use prost::DecodeError;
 use serde::{Deserialize, Serialize};
 
-/// Defines an id type. An id can be used and compared like a string, but cannot be converted to or compared
+use crate::wire::encoding::{DecodeContext, WireType, message, string};
+
+/// Defines id types. An id can be used and compared like a string, but cannot be converted to or compared
 /// with an id of another type.
-macro_rules! id_type {
-    ($(#[$doc:meta])* $name:ident) => {
+macro_rules! id_types {
+    ($($(#[$doc:meta])* $name:ident,)+) => {$(
         $(#[$doc])*
         #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(transparent)]
-        pub struct $name(pub(crate) String);
+        pub struct $name(String);
 
         impl $name {
             /// The empty id, which means "none".
@@ -89,8 +92,44 @@ macro_rules! id_type {
             }
         }
 
+        impl string::Text for $name {
+            fn text(&self) -> &String {
+                &self.0
+            }
+
+            fn text_mut(&mut self) -> &mut String {
+                &mut self.0
+            }
+        }
+
+        /// An empty id is left out, like an empty string.
+        impl message::Field for $name {
+            fn is_absent(&self) -> bool {
+                self.is_empty()
+            }
+
+            fn encode_field(&self, tag: u32, buf: &mut impl BufMut) {
+                if !self.is_empty() {
+                    string::encode(tag, self, buf);
+                }
+            }
+
+            fn field_len(&self, tag: u32) -> usize {
+                if self.is_empty() { 0 } else { string::encoded_len(tag, self) }
+            }
+
+            fn merge_value(
+                &mut self,
+                wire_type: WireType,
+                buf: &mut impl Buf,
+                context: DecodeContext,
+            ) -> Result<(), DecodeError> {
+                string::merge(wire_type, self, buf, context)
+            }
+        }
+
         comparable!($name: &$name, str, &str, String);
-    };
+    )+};
 }
 
 /// Implements `==` between an id type and each other type, in both directions.
@@ -110,24 +149,35 @@ macro_rules! comparable {
     )+};
 }
 
-id_type! {
+id_types! {
     /// The id of a node. Empty for no node, as in a task that is not assigned yet.
-    NodeId
-}
-
-id_type! {
+    NodeId,
     /// The id of a service.
-    ServiceId
-}
-
-id_type! {
+    ServiceId,
     /// The id of a task.
-    TaskId
-}
-
-id_type! {
+    TaskId,
     /// The id of a network of the swarm. The Engine of each node has its own id for the same network.
-    NetworkId
+    NetworkId,
+    /// The id of a swarm.
+    ClusterId,
+    /// The id of a secret or a config.
+    SecretOrConfigId,
+    /// The id of a standalone container's attachment to a network.
+    AttachmentId,
+    /// The id of a floating IP.
+    FloatingIpId,
+    /// The id of a join token that `skep token create` made.
+    JoinTokenId,
+    /// The id of a volume's data. It stays the same when the data moves to another node.
+    VolumeId,
+    /// The id of a move of volumes.
+    MoveId,
+    /// The id of a backup, restore or other job on volumes.
+    VolumeJobId,
+    /// The id of a replication of volumes.
+    ReplicationId,
+    /// The id of a lease on volumes.
+    LeaseId,
 }
 
 /// The id of a Raft member. Ids are never reused: a wiped manager that joins again gets a new one.

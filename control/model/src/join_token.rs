@@ -3,13 +3,15 @@
 
 use prost::Message;
 
+use crate::id::JoinTokenId;
 use crate::spec::Role;
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct JoinToken {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: JoinTokenId,
     /// The role of a node that joins with this token.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
@@ -41,7 +43,8 @@ pub struct CreateJoinToken {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemoveJoinToken {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: JoinTokenId,
 }

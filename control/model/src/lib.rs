@@ -58,7 +58,10 @@ pub use cron::*;
 pub use deny_list::*;
 pub use floating_ip::*;
 pub use flow::*;
-pub use id::{NetworkId, NodeId, ServiceId, TaskId};
+pub use id::{
+    AttachmentId, ClusterId, FloatingIpId, JoinTokenId, LeaseId, MoveId, NetworkId, NodeId, ReplicationId,
+    SecretOrConfigId, ServiceId, TaskId, VolumeId, VolumeJobId,
+};
 pub use imported_service::*;
 pub use join_token::*;
 pub use json::{Labels, StringEnum};

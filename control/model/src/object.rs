@@ -13,6 +13,7 @@ use crate::cluster::ClusterSpec;
 use crate::container::Driver;
 use crate::copy_on_write::Shared;
 use crate::cron::CronStatus;
+use crate::id::{AttachmentId, ClusterId, JoinTokenId};
 use crate::join_token::JoinToken;
 use crate::json::{Labels, StringEnum};
 use crate::network::{IpamConfig, NetworkSpec};
@@ -35,9 +36,10 @@ pub struct Meta {
 
 /// The record of the swarm itself.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Cluster {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ClusterId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -200,8 +202,8 @@ pub struct Node {
     #[prost(bool, tag = "21")]
     pub had_session: bool,
     /// The id of the [`JoinToken`] that the node joined with. Empty for the worker or manager token.
-    #[prost(string, tag = "22")]
-    pub join_token: String,
+    #[prost(message, required, tag = "22")]
+    pub join_token: JoinTokenId,
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_isolated: bool,
@@ -632,8 +634,8 @@ pub struct Network {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct Attachment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: AttachmentId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]

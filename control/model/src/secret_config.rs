@@ -9,6 +9,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::container::Driver;
+use crate::id::SecretOrConfigId;
 use crate::json::{Labels, base64, is_empty};
 use crate::object::Meta;
 use crate::time::Timestamp;
@@ -62,9 +63,10 @@ impl fmt::Debug for PayloadSpec {
 
 /// A stored secret or config. The state has a separate map for each kind.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct Payload {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: SecretOrConfigId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
@@ -114,21 +116,23 @@ impl fmt::Debug for OldContent {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CreatePayload {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub id: SecretOrConfigId,
     #[prost(message, required, tag = "3")]
     pub spec: PayloadSpec,
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct UpdatePayload {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub id: SecretOrConfigId,
     /// The version of the secret or config that the client read before this update.
     #[prost(uint64, tag = "3")]
     pub version: u64,
@@ -140,11 +144,12 @@ pub struct UpdatePayload {
 /// Replaces the content of a secret or config, revokes its old contents, or both.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
+#[prost(prost_path = "crate::wire")]
 pub struct UpdateContent {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub id: SecretOrConfigId,
     /// The new content. `None` keeps the current content.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub data: Option<Bytes>,
@@ -168,11 +173,12 @@ impl fmt::Debug for UpdateContent {
 pub struct ExpireContents {}
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct RemovePayload {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub id: SecretOrConfigId,
 }
 
 /// A secret or config that a node's tasks use. The node keeps this assignment only in memory.

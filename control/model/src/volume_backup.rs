@@ -11,6 +11,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::id::VolumeJobId;
 use crate::json::StringEnum;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::RecoveryPoint;
@@ -124,8 +125,8 @@ impl StringEnum for VolumeJobPhase {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct VolumeJob {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeJobId,
     #[prost(enumeration = "VolumeJobKind", tag = "2")]
     pub kind: i32,
     #[prost(message, required, tag = "3")]
@@ -203,9 +204,10 @@ pub struct SetBackupPassword {
 /// Cancels a volume job, which then counts as failed. A restore cannot be cancelled once it has begun to swap
 /// data, unless its node no longer exists.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CancelVolumeJob {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeJobId,
     #[prost(string, tag = "2")]
     pub reason: String,
 }
@@ -213,8 +215,8 @@ pub struct CancelVolumeJob {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct ReportVolumeJob {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeJobId,
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,

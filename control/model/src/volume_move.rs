@@ -8,6 +8,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::id::{MoveId, ReplicationId};
 use crate::json::StringEnum;
 use crate::local_image::LocalImage;
 use crate::object::Meta;
@@ -60,8 +61,8 @@ impl MovePhase {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct VolumeMove {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: MoveId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     /// The volumes to move, sorted.
@@ -106,9 +107,10 @@ impl VolumeMove {
 
 /// A point in time to which a standby can restore its volumes.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+#[prost(prost_path = "crate::wire")]
 pub struct RecoveryPoint {
-    #[prost(string, tag = "1")]
-    pub replication_id: String,
+    #[prost(message, required, tag = "1")]
+    pub replication_id: ReplicationId,
     #[prost(int64, tag = "2")]
     pub at: Timestamp,
 }
@@ -163,16 +165,17 @@ pub struct StartMoves {
 }
 
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct CancelMove {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: MoveId,
 }
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct ReportMove {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: MoveId,
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
@@ -182,9 +185,10 @@ pub struct ReportMove {
 
 /// The planner's step that takes a move to its next phase.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct AdvanceMove {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: MoveId,
     #[prost(enumeration = "MovePhase", tag = "2")]
     pub phase: i32,
     /// Why the move failed. Set only if the next phase is `Failed`.
@@ -194,9 +198,10 @@ pub struct AdvanceMove {
 
 /// A node's role in a move. The node keeps this assignment until it has cleaned up.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct MoveAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: MoveId,
     #[prost(enumeration = "MovePhase", tag = "2")]
     pub phase: i32,
     #[prost(bool, tag = "3")]
@@ -218,8 +223,8 @@ pub struct MoveAssignment {
     #[prost(string, repeated, tag = "9")]
     pub needed_paths: Vec<String>,
     /// If the move is a failover, the id of the replication whose standby copy the target uses.
-    #[prost(string, optional, tag = "10")]
-    pub replication_id: Option<String>,
+    #[prost(message, optional, tag = "10")]
+    pub replication_id: Option<ReplicationId>,
 }
 
 /// The other node of a move. Data is exchanged only with this node.

@@ -8,6 +8,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::id::VolumeId;
 use crate::time::Timestamp;
 
 /// The record of one volume, independent of where its data is. Different volumes may share a name, but not on
@@ -15,8 +16,8 @@ use crate::time::Timestamp;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct VolumeRecord {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeId,
     #[prost(string, tag = "2")]
     pub name: String,
     /// A counter that increases whenever the data is moved or replaced. Only data of the current generation
@@ -155,9 +156,10 @@ impl VolumeState {
 /// The identity of the data in a volume. The node stores it next to the data, outside the directory that
 /// containers mount.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeMarker {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeId,
     /// The volume's name. A marker is valid only under this name, so a copy of the volume's directory is not
     /// mistaken for the volume.
     #[prost(string, tag = "2")]
@@ -269,9 +271,10 @@ pub struct ReportVolumes {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct VolumeStatus {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeId,
     /// The generation that the node expected. A status for another generation is ignored.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
@@ -284,8 +287,8 @@ pub struct VolumeStatus {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct ChooseVolume {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: VolumeId,
     /// The volume's generation when the user made the choice.
     #[prost(uint64, tag = "2")]
     pub generation: u64,

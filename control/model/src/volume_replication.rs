@@ -8,6 +8,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::id::{LeaseId, ReplicationId};
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::{MovePeer, VolumeMove};
 
@@ -16,8 +17,8 @@ use crate::volume_move::{MovePeer, VolumeMove};
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct VolumeReplication {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ReplicationId,
     /// The replicated volumes, sorted.
     #[prost(string, repeated, tag = "2")]
     pub volumes: Vec<String>,
@@ -147,9 +148,10 @@ impl VolumeLease {
 /// The terms of a lease, which the node and the witnesses share.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[prost(skip_debug)]
+#[prost(prost_path = "crate::wire")]
 pub struct LeaseTerms {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: LeaseId,
     /// The version of the lease. It increases whenever the other fields or the witnesses change.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
@@ -182,15 +184,16 @@ pub struct SetReplicationInterval {
 /// The leader's planned changes to replications and leases. `apply` skips each change whose precondition no
 /// longer holds.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct PlanReplication {
     #[prost(message, repeated, tag = "1")]
     pub put: Vec<VolumeReplication>,
-    #[prost(string, repeated, tag = "2")]
-    pub removed: Vec<String>,
+    #[prost(message, repeated, tag = "2")]
+    pub removed: Vec<ReplicationId>,
     #[prost(message, repeated, tag = "3")]
     pub put_leases: Vec<VolumeLease>,
-    #[prost(string, repeated, tag = "4")]
-    pub removed_leases: Vec<String>,
+    #[prost(message, repeated, tag = "4")]
+    pub removed_leases: Vec<LeaseId>,
     /// The automatic failovers to start. Each starts only if its source's lease is revoked.
     #[prost(message, repeated, tag = "5")]
     pub failovers: Vec<VolumeMove>,
@@ -199,8 +202,8 @@ pub struct PlanReplication {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct ReportReplication {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ReplicationId,
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
@@ -213,8 +216,8 @@ pub struct ReportReplication {
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
 pub struct ReportLease {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: LeaseId,
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
@@ -231,9 +234,10 @@ pub struct ReportLease {
 
 /// A node's role in a replication.
 #[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct ReplicationAssignment {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: ReplicationId,
     #[prost(bool, tag = "2")]
     pub is_source: bool,
     #[prost(string, repeated, tag = "3")]

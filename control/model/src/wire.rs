@@ -55,9 +55,6 @@ pub mod encoding {
         use prost::encoding::{DecodeContext, WireType, check_wire_type, message};
         use prost::{DecodeError, Message};
 
-        use super::string;
-        use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
-
         /// The type of a field that is declared as `message`: a real message, or an id.
         pub trait Field {
             /// Whether the value is an empty id.
@@ -93,48 +90,6 @@ pub mod encoding {
                 message::merge(wire_type, self, buf, context)
             }
         }
-
-        macro_rules! id_fields {
-            ($($name:ty),+) => {$(
-                impl string::Text for $name {
-                    fn text(&self) -> &String {
-                        &self.0
-                    }
-
-                    fn text_mut(&mut self) -> &mut String {
-                        &mut self.0
-                    }
-                }
-
-                /// An empty id is left out, like an empty string.
-                impl Field for $name {
-                    fn is_absent(&self) -> bool {
-                        self.is_empty()
-                    }
-
-                    fn encode_field(&self, tag: u32, buf: &mut impl BufMut) {
-                        if !self.is_empty() {
-                            string::encode(tag, self, buf);
-                        }
-                    }
-
-                    fn field_len(&self, tag: u32) -> usize {
-                        if self.is_empty() { 0 } else { string::encoded_len(tag, self) }
-                    }
-
-                    fn merge_value(
-                        &mut self,
-                        wire_type: WireType,
-                        buf: &mut impl Buf,
-                        context: DecodeContext,
-                    ) -> Result<(), DecodeError> {
-                        string::merge(wire_type, self, buf, context)
-                    }
-                }
-            )+};
-        }
-
-        id_fields!(NodeId, ServiceId, TaskId, NetworkId);
 
         pub fn encode(tag: u32, value: &impl Field, buf: &mut impl BufMut) {
             value.encode_field(tag, buf);

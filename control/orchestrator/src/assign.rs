@@ -417,7 +417,7 @@ fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<
     let network = &attachment.network;
     let short_id = attachment.container_id.get(..12).map(str::to_string);
     (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointAssignment {
-        id: attachment.id.clone(),
+        id: attachment.id.to_string(),
         network_id: network.network_id.clone(),
         service_id: ServiceId::new(),
         sources: attachment.sources.clone(),

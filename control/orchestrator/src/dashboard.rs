@@ -115,7 +115,7 @@ mod tests {
             .labels
             .insert(CERTIFICATE_LABEL.to_string(), String::new());
         secret.spec.data = "pem".into();
-        state.secrets.insert("s".to_string(), Arc::new(secret));
+        state.secrets.insert("s".into(), Arc::new(secret));
         let settings = settings(&state).unwrap().unwrap();
         assert_eq!((settings.listen.port(), settings.pem.as_str()), (1, "pem"));
         assert!(!settings.allows_changes);

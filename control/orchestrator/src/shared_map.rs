@@ -13,14 +13,16 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::{fmt, ops};
 
-use skep_model::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_model::{
+    AttachmentId, FloatingIpId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId,
+};
 pub use tree::{Key, Prefix};
 use tree::{Link, Node, position};
 
 /// Objects by id.
 pub type Records<T, K = String> = SharedMap<K, Arc<T>>;
 
-/// The key of [`Records`]: a typed id, or a `String` for objects whose ids have no type.
+/// The key of [`Records`]: an id, or a `String` for objects that are stored by name.
 pub trait RecordKey:
     Key + Clone + Default + Borrow<str> + AsRef<str> + for<'a> From<&'a str> + 'static
 {
@@ -40,7 +42,16 @@ macro_rules! id_keys {
     )+};
 }
 
-id_keys!(NodeId, ServiceId, TaskId, NetworkId);
+id_keys!(
+    NodeId,
+    ServiceId,
+    TaskId,
+    NetworkId,
+    AttachmentId,
+    FloatingIpId,
+    SecretOrConfigId,
+    VolumeId
+);
 
 /// A persistent sorted map. Its methods work like those of `BTreeMap`, unless documented otherwise.
 #[derive(Clone)]

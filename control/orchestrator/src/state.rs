@@ -28,12 +28,12 @@ pub struct ClusterState {
     pub services: Table<Service, ServiceId>,
     pub tasks: Table<Task, TaskId>,
     pub networks: Table<Network, NetworkId>,
-    pub attachments: Table<Attachment>,
-    pub floating_ips: Records<FloatingIp>,
+    pub attachments: Table<Attachment, AttachmentId>,
+    pub floating_ips: Records<FloatingIp, FloatingIpId>,
     /// The shards of the deny list of published ports. No shard is empty.
     pub deny_list: Records<DenyShard>,
-    pub secrets: Records<Payload>,
-    pub configs: Records<Payload>,
+    pub secrets: Records<Payload, SecretOrConfigId>,
+    pub configs: Records<Payload, SecretOrConfigId>,
     /// The last node index that was assigned. It never decreases.
     pub last_node_index: u32,
     /// The last Raft id that was assigned. It never decreases.
@@ -49,17 +49,17 @@ pub struct ClusterState {
     /// A cache of parsed subnets, which may be out of date. Read it through `ipam::ranges_to_avoid`.
     pub subnet_cache: SubnetCache,
     pub responses: ResponseCache,
-    pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
-    pub volumes: Table<VolumeRecord>,
+    pub volume_moves: BTreeMap<MoveId, Arc<VolumeMove>>,
+    pub volumes: Table<VolumeRecord, VolumeId>,
     /// The nodes that have not reported their volumes yet, each with the Raft index at which the scan was
     /// requested.
     pub volume_scans: BTreeMap<NodeId, u64>,
     pub backup_repository: Option<Arc<BackupRepository>>,
-    pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
+    pub volume_jobs: BTreeMap<VolumeJobId, Arc<VolumeJob>>,
     /// The default replication interval, for services without a label. 0 disables replication.
     pub replication_interval: Nanos,
-    pub volume_replications: BTreeMap<String, Arc<VolumeReplication>>,
-    pub volume_leases: BTreeMap<String, Arc<VolumeLease>>,
+    pub volume_replications: BTreeMap<ReplicationId, Arc<VolumeReplication>>,
+    pub volume_leases: BTreeMap<LeaseId, Arc<VolumeLease>>,
 }
 
 impl ClusterState {
@@ -79,14 +79,14 @@ impl ClusterState {
         self.networks.by(By::Name, &name.to_ascii_lowercase()).next()
     }
 
-    pub fn payloads(&self, kind: PayloadKind) -> &Records<Payload> {
+    pub fn payloads(&self, kind: PayloadKind) -> &Records<Payload, SecretOrConfigId> {
         match kind {
             PayloadKind::Secret => &self.secrets,
             PayloadKind::Config => &self.configs,
         }
     }
 
-    pub(crate) fn payloads_mut(&mut self, kind: PayloadKind) -> &mut Records<Payload> {
+    pub(crate) fn payloads_mut(&mut self, kind: PayloadKind) -> &mut Records<Payload, SecretOrConfigId> {
         match kind {
             PayloadKind::Secret => &mut self.secrets,
             PayloadKind::Config => &mut self.configs,

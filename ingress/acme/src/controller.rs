@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_gateway::core::table::Table;
 use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError, Manager};
-use skep_model::PayloadKind;
+use skep_model::{PayloadKind, SecretOrConfigId};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
@@ -91,9 +91,9 @@ pub struct Controller {
     /// The orders that were recently sent to the server. `None` before the first pass.
     attempts: Option<Vec<Attempt>>,
     /// When each order is polled next, by order id.
-    next_poll: BTreeMap<String, Instant>,
+    next_poll: BTreeMap<SecretOrConfigId, Instant>,
     /// The ids of the orders whose challenge responses had reached all nodes by the last poll.
-    propagated: BTreeSet<String>,
+    propagated: BTreeSet<SecretOrConfigId>,
     backoff_until: Instant,
 }
 
@@ -433,7 +433,7 @@ impl Controller {
         &mut self,
         context: &PassContext,
         server: &Server,
-        secret: &str,
+        secret: &SecretOrConfigId,
         certificate: &str,
     ) -> Result<(), StepError> {
         let result = self.acme(context, server).await?.renewal_info(certificate).await;
@@ -445,7 +445,7 @@ impl Controller {
         let window = window.or_else(|| self.renewals.get(secret)?.window);
         let refresh_at = context.now.saturating_add(delay);
         self.renewals
-            .insert(secret.to_string(), Renewal { window, refresh_at });
+            .insert(secret.clone(), Renewal { window, refresh_at });
         Ok(result.map(drop)?)
     }
 

@@ -258,7 +258,7 @@ fn first_changes() -> Vec<Change> {
     manager.spec.role = Role::Manager as i32;
     manager.manager_address = "192.0.2.1:2377".to_string();
     let cluster = Cluster {
-        id: "cluster".to_string(),
+        id: "cluster".into(),
         level: feature_level::LATEST,
         mesh_seed: 7,
         ..Cluster::default()
@@ -268,7 +268,11 @@ fn first_changes() -> Vec<Change> {
         let id = format!("id-{name}");
         let kind = kind as i32;
         let spec = spec.expect("the spec is valid");
-        Change::CreatePayload(CreatePayload { id, kind, spec })
+        Change::CreatePayload(CreatePayload {
+            id: id.into(),
+            kind,
+            spec,
+        })
     };
     let id = "id-web".to_string();
     let spec = service_spec("web");

@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_api::*;
 use skep_manager::*;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, Flow, NetworkId};
+use skep_model::{Assignments, AttachmentId, Flow, NetworkId};
 use skep_orchestrator::docker_socket::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -94,11 +94,11 @@ impl NodeDaemon for ManagerOnlyDaemon {
         refused()
     }
 
-    async fn confirm_attachment(&self, _: &str, _: &str) -> Result<(), ApiError> {
+    async fn confirm_attachment(&self, _: &AttachmentId, _: &str) -> Result<(), ApiError> {
         refused()
     }
 
-    async fn detach(&self, _: &str) -> Result<(), ApiError> {
+    async fn detach(&self, _: &AttachmentId) -> Result<(), ApiError> {
         refused()
     }
 

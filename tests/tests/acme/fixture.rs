@@ -129,8 +129,12 @@ impl Fixture {
         };
         let kind = kind.into();
         let id = name.to_string();
-        self.propose(Change::CreatePayload(CreatePayload { kind, id, spec }))
-            .await;
+        self.propose(Change::CreatePayload(CreatePayload {
+            kind,
+            id: id.into(),
+            spec,
+        }))
+        .await;
     }
 
     pub async fn secret(&self, name: &str, data: &str, labels: &[(&str, &str)]) {

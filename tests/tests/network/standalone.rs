@@ -64,7 +64,7 @@ fn dummy_identity() -> Identity {
     let text = String::new;
     Identity {
         node_id: text().into(),
-        cluster_id: text(),
+        cluster_id: Default::default(),
         role: Role::Worker,
         raft_id: 0,
         cert_pem: text(),
@@ -240,7 +240,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
             ..Default::default()
         }),
         ["attachment", id, network, address] => Assignments::single(AttachmentAssignment {
-            id: text(id),
+            id: (*id).into(),
             network: NetworkAttachment {
                 network_id: text(network).into(),
                 addresses: vec![address.parse()?],
@@ -284,7 +284,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
             ..Default::default()
         }),
         ["ingress", address, epoch, owners] => Assignments::single(FloatingIpAssignment {
-            id: "a".to_string(),
+            id: "a".into(),
             index: 1,
             address: address.parse()?,
             epoch: epoch.parse()?,

@@ -73,7 +73,7 @@ pub fn encryption(response: &Encryption) -> String {
 pub fn join_tokens(tokens: &[TokenInfo]) -> String {
     let rows = tokens.iter().map(|token| {
         [
-            token.id.clone(),
+            token.id.to_string(),
             token.role.clone(),
             token.uses_left.map_or("any".to_string(), |uses| uses.to_string()),
             text_or(token.expires_at.as_deref(), "never"),

@@ -145,7 +145,7 @@ mod tests {
             params.not_after = date_time_ymd(*year, 1, 1);
             let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
             let mut secret = Payload {
-                id: format!("{name}{year}"),
+                id: format!("{name}{year}").into(),
                 ..Payload::default()
             };
             secret

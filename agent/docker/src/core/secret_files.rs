@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use skep_model::desired_state::DesiredState;
-use skep_model::{ContainerSpec, FileTarget, PayloadKind, TaskAssignment, payload_key};
+use skep_model::{ContainerSpec, FileTarget, PayloadKind, SecretOrConfigId, TaskAssignment, payload_key};
 use skep_orchestrator::secret_config::references;
 use skep_orchestrator::template::spec::{ExpandError, expand_spec};
 use skep_orchestrator::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
@@ -27,20 +27,26 @@ pub struct SecretFile {
 pub enum SecretFileError {
     /// The secret or config was removed after the task was created, or the managers have not sent it yet.
     #[error("unable to get {kind} from {kind} store: {kind} {id} not found")]
-    Missing { kind: &'static str, id: String },
+    Missing {
+        kind: &'static str,
+        id: SecretOrConfigId,
+    },
     /// A template could not be expanded. The message is the same as Swarm's (swarmkit template/getter.go).
     #[error("failed to expand templated {kind} {id}: {source}")]
     Template {
         kind: &'static str,
-        id: String,
+        id: SecretOrConfigId,
         source: TemplateError,
     },
     #[error("failed to expand templated {kind} {id}: it is no text")]
-    NotUtf8 { kind: &'static str, id: String },
+    NotUtf8 {
+        kind: &'static str,
+        id: SecretOrConfigId,
+    },
     #[error("failed to expand templated {kind} {id}: unrecognized template type {driver:?}")]
     UnknownDriver {
         kind: &'static str,
-        id: String,
+        id: SecretOrConfigId,
         driver: String,
     },
     #[error("the owner of {kind} {name} is no number: {owner:?}")]

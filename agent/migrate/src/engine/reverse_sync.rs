@@ -229,7 +229,8 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
             // A missing object gets an empty id, so Docker refuses the service.
             reference.id = find_id(api, collection_path(kind), &reference.name)
                 .await?
-                .unwrap_or_default();
+                .unwrap_or_default()
+                .into();
         }
     }
     Ok(json!(spec))

@@ -277,7 +277,7 @@ fn docker_user_rules_and_allow_options_become_labels() {
 #[test]
 fn plan_lists_migrated_objects() {
     let mut old = Recording::new("debian-12", "three").old();
-    (old.cluster.id, old.last_changed_at) = ("ID".to_string(), 0);
+    (old.cluster.id, old.last_changed_at) = ("ID".into(), 0);
     let start = TranslateOptions {
         firewalls: firewalls(),
         ..start(&old, "host1")

@@ -196,7 +196,7 @@ fn skep_only_features_are_reported_and_not_written() {
     let (mut skep, old) = both("one");
     let mut own = skep.secrets.values().next().unwrap().as_ref().clone();
     own.spec.name = "skep-backup-key".to_string();
-    skep.secrets.insert("own".to_string(), Arc::new(own));
+    skep.secrets.insert("own".into(), Arc::new(own));
     let mut gateway = service(&mut skep, "blog_app").clone();
     gateway.spec.name = "skep-gateway".to_string();
     gateway.spec.task.container.image = skep_orchestrator::gateway::IMAGE.to_string();

@@ -161,7 +161,7 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     for endpoint in assignments.endpoints.values_mut() {
         // For standalone containers on this node, local state overrides the managers' state, which lags
         // behind.
-        if inputs.assignments.attachments.contains_key(&endpoint.id) {
+        if inputs.assignments.attachments.contains_key(endpoint.id.as_str()) {
             endpoint.draining = false;
         }
         endpoint.draining = !is_chosen(endpoint);

@@ -241,7 +241,7 @@ mod tests {
 
     fn items(address: &str, interface: &str, observers: &[u32]) -> Assignments {
         Assignments::single(FloatingIpAssignment {
-            id: "a".to_string(),
+            id: "a".into(),
             index: 9,
             address: address.parse().unwrap(),
             interface: interface.to_string(),

@@ -131,7 +131,7 @@ mod tests {
         let (own, own_key) = self_signed("n1");
         let identity = Identity {
             node_id: "n1".into(),
-            cluster_id: String::new(),
+            cluster_id: Default::default(),
             role: skep_model::Role::Worker,
             raft_id: 0,
             cert_pem: own.clone(),
@@ -151,7 +151,7 @@ mod tests {
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(chosen(&items, None), der(&own));
         items.put(CertificateAssignment {
-            id: "c".to_string(),
+            id: "c".into(),
             name: "wild".to_string(),
             pem: format!("{wild}{wild_key}").into(),
         });

@@ -20,7 +20,7 @@ use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, Flow, NetworkId, NodeUsageStats};
+use skep_model::{Assignments, AttachmentId, Flow, NetworkId, NodeUsageStats};
 use skep_monitoring::stats::measure;
 use skep_network::core::host_ports::PortRecord;
 use skep_network::core::published_ports::protocol_name;
@@ -169,11 +169,15 @@ impl NodeDaemon for Daemon {
         attach::attach(&self.member_channels()?, network, names, links, requested).await
     }
 
-    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+    async fn confirm_attachment(
+        &self,
+        attachment_id: &AttachmentId,
+        container_id: &str,
+    ) -> Result<(), ApiError> {
         attach::confirm_attachment(&self.member_channels()?, attachment_id, container_id).await
     }
 
-    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
+    async fn detach(&self, attachment_id: &AttachmentId) -> Result<(), ApiError> {
         attach::detach(&self.member_channels()?, attachment_id).await
     }
 

@@ -9,7 +9,9 @@ use skep_api::{Addresses, ApiError, GrantedAttachment};
 use skep_docker::core::autostart::NOT_UP;
 use skep_host::error_format::chain;
 use skep_model::id::object_id;
-use skep_model::{Address, Change, CreateAttachment, NetworkAssignment, UpdateAttachment, v4, v6};
+use skep_model::{
+    Address, AttachmentId, Change, CreateAttachment, NetworkAssignment, UpdateAttachment, v4, v6,
+};
 use skep_network::Network;
 
 use super::errors::{error, from_client_error, from_control_error};
@@ -29,7 +31,7 @@ pub async fn attach(
     requested: &Addresses,
 ) -> Result<GrantedAttachment, ApiError> {
     let request = CreateAttachment {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         node_id: channels.node_id.clone(),
         network: network.to_string(),
         names,
@@ -70,7 +72,7 @@ pub async fn attach(
 /// missing.
 async fn prepare_network(
     channels: &MemberChannels,
-    id: &str,
+    id: &AttachmentId,
 ) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
     let propagated = channels.wait_for(&channels.desired, |desired| {
         desired.assignments.attachments.contains_key(id)
@@ -145,22 +147,26 @@ fn addresses(given: &[Address]) -> Addresses {
 
 pub async fn confirm_attachment(
     channels: &MemberChannels,
-    id: &str,
+    id: &AttachmentId,
     container_id: &str,
 ) -> Result<(), ApiError> {
     update(channels, id, Some(container_id.to_string())).await
 }
 
-pub async fn detach(channels: &MemberChannels, id: &str) -> Result<(), ApiError> {
+pub async fn detach(channels: &MemberChannels, id: &AttachmentId) -> Result<(), ApiError> {
     update(channels, id, None).await
 }
 
 /// Assigns the reserved address to a container, or releases it if `container_id` is `None`. Returns once this
 /// node's assignments reflect the change, because the client's next request reads the container's attachments
 /// from them.
-async fn update(channels: &MemberChannels, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
+async fn update(
+    channels: &MemberChannels,
+    id: &AttachmentId,
+    container_id: Option<String>,
+) -> Result<(), ApiError> {
     let request = UpdateAttachment {
-        id: id.to_string(),
+        id: id.clone(),
         node_id: channels.node_id.clone(),
         remove: container_id.is_none(),
         container_id: container_id.clone(),
@@ -187,7 +193,7 @@ async fn update(channels: &MemberChannels, id: &str, container_id: Option<String
     {
         // Only log the timeout. The managers have stored the change, so the request has succeeded.
         tracing::warn!(
-            attachment = id,
+            attachment = %id,
             "the managers did not notify this node of a changed attachment in time"
         );
     }

@@ -11,8 +11,8 @@ use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
 use skep_manager::{Identity, RECOVERY_HINT, RunError, Step, state_dir};
-use skep_model::Role;
 use skep_model::desired_state::DesiredState;
+use skep_model::{ClusterId, Role};
 
 use super::errors::error;
 use super::{Daemon, State};
@@ -62,10 +62,10 @@ fn salvage_membership(daemon: &Daemon) -> Option<StartParams> {
 }
 
 /// An identity without credentials, which no manager accepts.
-fn placeholder_identity(desired: &DesiredState, cluster_id: &str) -> Identity {
+fn placeholder_identity(desired: &DesiredState, cluster_id: &ClusterId) -> Identity {
     Identity {
         node_id: desired.node_id.clone(),
-        cluster_id: cluster_id.to_string(),
+        cluster_id: cluster_id.clone(),
         role: Role::Worker,
         raft_id: 0,
         cert_pem: String::new(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
 use skep_model::desired_state::DesiredState;
-use skep_model::{AttachmentAssignment, NodeId, UpdateAttachment, v4};
+use skep_model::{AttachmentAssignment, AttachmentId, NodeId, UpdateAttachment, v4};
 use skep_network::core::driver_records::ConnectedEndpoint;
 use skep_network::{Driver, Network};
 use tokio::sync::watch;
@@ -30,7 +30,8 @@ pub async fn run(
     let mut locals = driver.connected_endpoints();
     // A new container does not count as stopped before its first start. That saves two Raft entries for each
     // `docker run`.
-    let mut started: BTreeSet<String> = desired.borrow().assignments.attachments.keys().cloned().collect();
+    let mut started: BTreeSet<AttachmentId> =
+        desired.borrow().assignments.attachments.keys().cloned().collect();
     loop {
         let assignments = desired.borrow_and_update().assignments.clone();
         let connected = locals.borrow_and_update().clone();
@@ -71,6 +72,6 @@ async fn report(client: &NodeClient, node_id: &NodeId, attachment: &AttachmentAs
     };
     // Errors are normal here: `docker rm` removes the attachment at the same time.
     if let Err(error) = client.update_attachment(request).await {
-        tracing::debug!(error = %chain(&error), attachment = attachment.id, stopped, "report a container's state");
+        tracing::debug!(error = %chain(&error), attachment = %attachment.id, stopped, "report a container's state");
     }
 }

@@ -11,7 +11,7 @@ use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
 use skep_model::desired_state::DesiredState;
-use skep_model::{AttachmentAssignment, NodeId, UpdateAttachment};
+use skep_model::{AttachmentAssignment, AttachmentId, NodeId, UpdateAttachment};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -53,7 +53,7 @@ async fn sweep(
     engine: &Engine,
     client: &NodeClient,
     desired: &DesiredState,
-    empty_since: &mut BTreeMap<String, Instant>,
+    empty_since: &mut BTreeMap<AttachmentId, Instant>,
 ) -> Result<(), EngineError> {
     let attachments = &desired.assignments.attachments;
     empty_since.retain(|id, _| attachments.contains_key(id));

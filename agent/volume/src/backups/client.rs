@@ -10,7 +10,7 @@ use std::time::Duration;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skep_model::RepositoryAssignment;
+use skep_model::{ClusterId, RepositoryAssignment};
 use skep_storage::backups::{Backup, VolumeDir};
 use skep_storage::worker::{Process, Response};
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ pub enum Work {
     /// Removes old backups. Returns their number, or `None` if the storage credentials do not allow removing
     /// files.
     Prune {
-        swarm: String,
+        swarm: ClusterId,
         now: i64,
         keep: Vec<String>,
     },

@@ -25,11 +25,11 @@ fn unknown_volumes<'a>(
     let mut seen = BTreeSet::new();
     for backup in backups.iter().rev().filter(|backup| backup.at <= now) {
         for volume in &backup.identities {
-            if state.volumes.contains_key(&volume.id) || !seen.insert((&backup.swarm, &volume.id)) {
+            if state.volumes.contains_key(volume.id.as_str()) || !seen.insert((&backup.swarm, &volume.id)) {
                 continue;
             }
             swarms.entry(&backup.swarm).or_default().push(VolumeRecord {
-                id: volume.id.clone(),
+                id: volume.id.as_str().into(),
                 name: volume.name.clone(),
                 generation: volume.generation,
                 hostname: backup.node.clone(),

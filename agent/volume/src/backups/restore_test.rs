@@ -13,6 +13,7 @@ use skep_common::blocking::in_place;
 use skep_docker::engine::EngineError;
 use skep_docker::engine::backups::service_id;
 use skep_docker::engine::create::CreateParams;
+use skep_model::VolumeJobId;
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::VolumeDir;
 use tokio::time::{Instant, sleep};
@@ -27,7 +28,7 @@ const MIN_UPTIME: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub fn container_name(job_id: &str) -> String {
+pub fn container_name(job_id: &VolumeJobId) -> String {
     format!("skep-volume-test-{job_id}")
 }
 

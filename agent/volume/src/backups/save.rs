@@ -64,7 +64,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
         let marker = record_backup(&job.store, &record, assignment.job.number).await?;
         identities.push(Identity {
             name: marker.name,
-            id: marker.id,
+            id: marker.id.into(),
             generation: marker.generation,
             backup_number: marker.backup_number,
             users: record.users,
@@ -75,7 +75,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
         at,
         node: assignment.node_name,
         identities,
-        swarm: job.context.cluster_id.clone(),
+        swarm: job.context.cluster_id.to_string(),
         ..Backup::default()
     };
     let backup: Backup = job.work(Work::Save { backup, dirs }).await?;

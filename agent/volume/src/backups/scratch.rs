@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, disk, if_found};
-use skep_model::Assignments;
+use skep_model::{Assignments, VolumeJobId};
 use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::volume_data::bind_mounts::{bind_sources, is_within};
 use skep_storage::backups::VolumeDir;
@@ -31,7 +31,7 @@ impl Scratch {
         Scratch { name, manifest }
     }
 
-    pub fn for_job(state_dir: &Path, id: &str) -> Scratch {
+    pub fn for_job(state_dir: &Path, id: &VolumeJobId) -> Scratch {
         Scratch::named(state_dir, format!("{JOB_PREFIX}{id}"))
     }
 
@@ -42,8 +42,9 @@ impl Scratch {
     }
 
     /// The ids of the jobs that have a manifest.
-    pub fn job_ids(state_dir: &Path) -> Result<Vec<String>, VolumeError> {
-        Scratch::list_manifests(state_dir, JOB_PREFIX)
+    pub fn job_ids(state_dir: &Path) -> Result<Vec<VolumeJobId>, VolumeError> {
+        let ids = Scratch::list_manifests(state_dir, JOB_PREFIX)?;
+        Ok(ids.into_iter().map(VolumeJobId::from).collect())
     }
 
     /// The per-volume scratch areas that have a manifest.

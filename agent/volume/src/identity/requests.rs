@@ -3,7 +3,7 @@
 use anyhow::{anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use skep_model::id::object_id;
-use skep_model::{BackupRef, Change, Timestamp};
+use skep_model::{BackupRef, Change, ClusterId, Timestamp, VolumeId};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume::data_choice::{self, Choice};
 use skep_orchestrator::volume_data::records::candidates;
@@ -13,10 +13,10 @@ use skep_orchestrator::volume_data::records::group::VolumeGroup;
 /// A volume, and the data that the user can choose for it.
 #[derive(Serialize, Deserialize)]
 pub struct VolumeDescription {
-    pub id: String,
+    pub id: VolumeId,
     pub generation: u64,
     pub name: String,
-    pub swarm: String,
+    pub swarm: ClusterId,
     /// The host name of the node that has or had the data.
     pub node: String,
     /// The names of all volumes that the user's choice applies to.
@@ -30,7 +30,7 @@ pub struct VolumeDescription {
 
 #[derive(Serialize, Deserialize)]
 pub struct ChooseRequest {
-    pub id: String,
+    pub id: VolumeId,
     /// See [`VolumeDescription::generation`].
     pub generation: u64,
     pub choice: Choice,

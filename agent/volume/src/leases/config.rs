@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::LeaseAssignment;
+use skep_model::{LeaseAssignment, LeaseId};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct WatchdogConfig {
@@ -18,7 +18,7 @@ pub struct WatchdogConfig {
     pub version: String,
     pub engine_socket: PathBuf,
     /// The config for each lease, by the lease's id.
-    pub leases: BTreeMap<String, LeaseConfig>,
+    pub leases: BTreeMap<LeaseId, LeaseConfig>,
 }
 
 impl WatchdogConfig {
@@ -39,14 +39,14 @@ pub struct LeaseConfig {
 }
 
 /// Maps each lease's id to an epoch.
-pub type Epochs = BTreeMap<String, u64>;
+pub type Epochs = BTreeMap<LeaseId, u64>;
 
 /// The watchdog's state, which the agent and the next watchdog read. A reboot removes the file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WatchdogState {
     /// The freezer files of each lease's containers.
-    pub freezer_files: BTreeMap<String, Vec<PathBuf>>,
+    pub freezer_files: BTreeMap<LeaseId, Vec<PathBuf>>,
     /// The freezer files of the cgroups that the watchdog has frozen.
     pub frozen: BTreeSet<PathBuf>,
     /// The leases that have expired, or are about to expire.

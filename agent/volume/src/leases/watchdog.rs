@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use skep_common::blocking::blocking;
+use skep_model::LeaseId;
 use skep_orchestrator::volume::replication::lease::key_for;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -37,9 +38,9 @@ struct Watchdog<'a, H> {
     /// See [`Message::run_id`].
     run_id: u64,
     config: RefCell<WatchdogConfig>,
-    clients: RefCell<BTreeMap<String, LeaseClient>>,
+    clients: RefCell<BTreeMap<LeaseId, LeaseClient>>,
     /// The last known freezer files of each lease's containers.
-    freezer_files: RefCell<BTreeMap<String, Vec<PathBuf>>>,
+    freezer_files: RefCell<BTreeMap<LeaseId, Vec<PathBuf>>>,
 }
 
 /// Runs the watchdog process.
@@ -93,7 +94,7 @@ impl<H: Host> Watchdog<'_, H> {
     async fn sync_files(&self, mut stored: Epochs) {
         loop {
             sleep(TICK_INTERVAL).await;
-            let armed = |(id, client): (&String, &LeaseClient)| Some((id.clone(), client.armed()?));
+            let armed = |(id, client): (&LeaseId, &LeaseClient)| Some((id.clone(), client.armed()?));
             let armed: Epochs = self.clients.borrow().iter().filter_map(armed).collect();
             let files = self.files.clone();
             let new = Some(armed.clone()).filter(|armed| *armed != stored && !armed.is_empty());

@@ -167,7 +167,7 @@ async fn vote<S, R>(
         for assignment in witnessed(&current.assignments).filter(is_new) {
             let id = assignment.terms.id.clone();
             let epoch = assignment.terms.epoch;
-            tracing::info!(id, volumes = ?assignment.terms.volumes, "voting that the lease of a silent node has run out");
+            tracing::info!(%id, volumes = ?assignment.terms.volumes, "voting that the lease of a silent node has run out");
             let silence = witness
                 .lock()
                 .time_since_grant(&id, start.elapsed())

@@ -109,7 +109,7 @@ mod tests {
 
     fn marked(name: &str, live: &Path) -> VolumeMarker {
         let marker = VolumeMarker {
-            id: "id".to_string(),
+            id: "id".into(),
             name: name.to_string(),
             generation: 7,
             ..VolumeMarker::default()

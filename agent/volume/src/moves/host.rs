@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use skep_common::blocking::in_place;
 use skep_docker::engine::builtin_images;
 use skep_host::error_format::chain;
-use skep_model::{MoveAssignment, MoveStatus};
+use skep_model::{MoveAssignment, MoveStatus, ReplicationId};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::worker::Sender;
 use skep_storage::{Options, Progress};
@@ -82,7 +82,7 @@ impl Source for Host {
                 found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
             verify(&self.store, &self.context, volume).await?;
             let handshake = Handshake {
-                id: assignment.id.clone(),
+                id: assignment.id.to_string(),
                 volume: volume.clone(),
                 labels: found.labels,
                 root_uid: self.store.root_uid(),
@@ -204,10 +204,10 @@ impl Target for Host {
     }
 
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Connection)>) {
-        self.listener.open(self.assignment().id).await
+        self.listener.open(self.assignment().id.into()).await
     }
 
-    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError> {
+    async fn unpack(&self, replication_id: &ReplicationId) -> Result<(), VolumeError> {
         let standby_store = StandbyStore::new(self.store.clone(), self.context.cluster_id.clone());
         standby_store.unpack(replication_id, &self.assignment()).await
     }

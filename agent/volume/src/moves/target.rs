@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use skep_model::{MoveAssignment, MovePhase, MoveStatus};
+use skep_model::{MoveAssignment, MovePhase, MoveStatus, ReplicationId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,7 @@ pub trait Target: Sync {
     async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
     /// Restores the data from this node's standby copy. A failover uses this instead of `receive`.
     /// Idempotent.
-    async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
+    async fn unpack(&self, replication_id: &ReplicationId) -> Result<(), VolumeError>;
     /// Records that everything was received, and installs the copies. Idempotent.
     async fn install(&self) -> Result<(), VolumeError>;
     /// After a failed move, restores the previous data. Returns the names of retained data. Idempotent.

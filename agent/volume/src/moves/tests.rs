@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use skep_model::{MoveAssignment, MovePhase, MoveStatus};
+use skep_model::{MoveAssignment, MovePhase, MoveStatus, ReplicationId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
@@ -94,7 +94,7 @@ impl Target for Script {
         connection.await.unwrap()
     }
 
-    async fn unpack(&self, _: &str) -> Result<(), VolumeError> {
+    async fn unpack(&self, _: &ReplicationId) -> Result<(), VolumeError> {
         Err(VolumeError::permanent("there is no standby"))
     }
 

@@ -104,7 +104,7 @@ pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<
                 .iter()
                 .map(|proposal| confirm_failover(state, proposal))
                 .collect::<anyhow::Result<Vec<_>>>()?;
-            let ids: Vec<&String> = moves.iter().map(|volume_move| &volume_move.id).collect();
+            let ids: Vec<&MoveId> = moves.iter().map(|volume_move| &volume_move.id).collect();
             (json!(ids), Some(Change::StartMoves(StartMoves { moves })))
         }
         Request::Nearest { node_id, volume, at } => {
@@ -277,7 +277,7 @@ fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyho
             .is_some_and(|replication| replication.at >= *at);
     ensure!(is_same, "the standbys have changed: run the command again");
     Ok(VolumeMove {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         ..planned
     })
 }

@@ -185,7 +185,7 @@ impl Source for RoundRunner {
 
 fn handshake(store: &Store, assignment: &ReplicationAssignment, volume: &str) -> Handshake {
     Handshake {
-        id: assignment.id.clone(),
+        id: assignment.id.to_string(),
         volume: volume.to_string(),
         root_uid: store.root_uid(),
         ..Handshake::default()

@@ -33,7 +33,7 @@ pub async fn run(
             ..status.borrow().clone()
         };
         if publish(status, reported) {
-            tracing::warn!(id, error = error.text, "cannot store a standby copy");
+            tracing::warn!(%id, error = error.text, "cannot store a standby copy");
         }
     };
     let state = loop {
@@ -43,7 +43,7 @@ pub async fn run(
         }
         sleep(RETRY_TIMEOUT / 10).await;
     };
-    let (port, connections) = listener.open(id.clone()).await;
+    let (port, connections) = listener.open(id.to_string()).await;
     let session = |accepted| {
         serve(
             standby_store,

@@ -16,7 +16,7 @@ use std::time::Duration;
 use prost::Message;
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::MoveAssignment;
+use skep_model::{ClusterId, MoveAssignment, ReplicationId};
 use skep_orchestrator::health::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES};
 use skep_storage::Options;
 use skep_storage::replication::{StandbyStatus, read_status};
@@ -33,22 +33,22 @@ const ORPHAN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 #[derive(Clone)]
 pub struct StandbyStore {
     store: Store,
-    swarm_id: String,
+    cluster_id: ClusterId,
 }
 
 impl StandbyStore {
-    pub fn new(store: Store, swarm_id: String) -> StandbyStore {
-        StandbyStore { store, swarm_id }
+    pub fn new(store: Store, cluster_id: ClusterId) -> StandbyStore {
+        StandbyStore { store, cluster_id }
     }
 
     async fn root(&self) -> Result<PathBuf, VolumeError> {
         let docker = self.store.engine.info().await?.data_root;
         let docker = in_place(|| fs::canonicalize(&docker)).on_file("resolve", &docker)?;
-        Ok(docker.join("skep-copies").join(&self.swarm_id))
+        Ok(docker.join("skep-copies").join(self.cluster_id.as_str()))
     }
 
-    pub async fn load_state(&self, id: &str) -> Result<StandbyStatus, VolumeError> {
-        let location = self.root().await?.join(id).join("copy");
+    pub async fn load_state(&self, id: &ReplicationId) -> Result<StandbyStatus, VolumeError> {
+        let location = self.root().await?.join(id.as_str()).join("copy");
         match in_place(|| read_status(&location)) {
             // The next session starts the replication from scratch.
             Err(skep_storage::Error::Damaged(_)) => Ok(StandbyStatus::default()),
@@ -100,15 +100,15 @@ impl StandbyStore {
     }
 
     /// Frees the space of an initial sync that cannot complete.
-    pub async fn discard(&self, id: &str) -> Result<(), VolumeError> {
-        let dir = self.root().await?.join(id);
+    pub async fn discard(&self, id: &ReplicationId) -> Result<(), VolumeError> {
+        let dir = self.root().await?.join(id.as_str());
         Ok(blocking(move || disk::remove_dir_all(&dir).on_file("remove", &dir)).await?)
     }
 
     /// Restores a standby's newest recovery point into the move's incoming directories, for a failover.
     /// Idempotent.
-    pub async fn unpack(&self, id: &str, assignment: &MoveAssignment) -> Result<(), VolumeError> {
-        let dir = self.root().await?.join(id);
+    pub async fn unpack(&self, id: &ReplicationId, assignment: &MoveAssignment) -> Result<(), VolumeError> {
+        let dir = self.root().await?.join(id.as_str());
         let mut dirs = Vec::new();
         let handshake = in_place(|| stored_handshake(&dir))?;
         self.store.ensure_same_users(handshake.root_uid)?;
@@ -137,7 +137,7 @@ impl StandbyStore {
     pub async fn sweep(
         &self,
         is_assigned: impl Fn(&str) -> bool,
-        dropped: &BTreeSet<String>,
+        dropped: &BTreeSet<ReplicationId>,
         generation: u64,
     ) -> Result<(), VolumeError> {
         let root = self.root().await?;
@@ -146,7 +146,9 @@ impl StandbyStore {
             .unwrap_or_default()
         {
             let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if !is_assigned(&id) && (dropped.contains(&id) || in_place(|| is_abandoned(&dir, generation))) {
+            if !is_assigned(&id)
+                && (dropped.contains(id.as_str()) || in_place(|| is_abandoned(&dir, generation)))
+            {
                 tracing::info!(id, "removing a standby copy");
                 blocking(move || disk::remove_dir_all(&dir).on_file("remove", &dir)).await?;
             }

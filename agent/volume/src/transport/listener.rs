@@ -177,12 +177,12 @@ async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Resu
         .moves
         .values()
         .filter(|assignment| !assignment.is_source)
-        .map(|assignment| (&assignment.id, &assignment.peer, &assignment.volumes));
+        .map(|assignment| (assignment.id.as_str(), &assignment.peer, &assignment.volumes));
     let replications = assignments
         .replications
         .values()
         .filter(|assignment| !assignment.is_source)
-        .map(|assignment| (&assignment.id, &assignment.peer, &assignment.volumes));
+        .map(|assignment| (assignment.id.as_str(), &assignment.peer, &assignment.volumes));
     let expected: Vec<_> = moves.chain(replications).collect();
     let sources: Vec<MovePeer> = expected
         .iter()

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
+use skep_model::AttachmentId;
 use skep_orchestrator::docker_socket::{self, Sockets};
 use skep_orchestrator::network::container_routers;
 
@@ -29,7 +30,7 @@ pub struct EndpointRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewAttachment {
     pub request: EndpointRequest,
-    pub id: String,
+    pub id: AttachmentId,
     /// The assigned addresses, without prefix lengths.
     pub addresses: Addresses,
     pub engine_id: String,
@@ -306,7 +307,7 @@ mod tests {
                 network: network.to_string(),
                 ..EndpointRequest::default()
             },
-            id: "a".to_string(),
+            id: "a".into(),
             addresses: Addresses {
                 v4: address.to_string(),
                 ..Addresses::default()

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_model::volume_inventory::Inventory;
-use skep_model::{MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
+use skep_model::{MoveId, MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
 use skep_orchestrator::volume_data::local_volumes;
@@ -257,7 +257,7 @@ pub struct RetainedVolume {
 /// A row of `skep volume moves`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct MoveRow {
-    pub id: String,
+    pub id: MoveId,
     pub volumes: Vec<String>,
     pub services: Vec<String>,
     pub from: String,

@@ -181,7 +181,7 @@ impl SwarmStub {
 
 fn first_command() -> InitCluster {
     let mut cluster = Cluster {
-        id: "cluster1aaaaaaaaaaaaaaaaa".to_string(),
+        id: "cluster1aaaaaaaaaaaaaaaaa".into(),
         subnet_size: 24,
         data_path_port: 4789,
         worker_token: "SWMTKN-1-digest-worker".to_string(),
@@ -347,7 +347,7 @@ impl DaemonStub {
     pub fn member() -> Member {
         Member {
             node_id: NODE.into(),
-            cluster_id: "cluster1aaaaaaaaaaaaaaaaa".to_string(),
+            cluster_id: "cluster1aaaaaaaaaaaaaaaaa".into(),
             address: "192.0.2.1".to_string(),
             managers: vec![(NODE.to_string(), "192.0.2.1:2377".to_string())],
         }
@@ -459,7 +459,7 @@ impl NodeDaemon for DaemonStub {
         ));
         let applied = self.swarm.commit(Change::CreateAttachment(CreateAttachment {
             sources: None,
-            id: id.clone(),
+            id: id.clone().into(),
             node_id: NODE.into(),
             network: network.to_string(),
             names,
@@ -473,7 +473,7 @@ impl NodeDaemon for DaemonStub {
         let state = self.swarm.state();
         let network = &state.networks[network];
         Ok(GrantedAttachment {
-            attachment_id: id,
+            attachment_id: id.into(),
             addresses: Addresses {
                 v4: applied
                     .address
@@ -489,10 +489,14 @@ impl NodeDaemon for DaemonStub {
         })
     }
 
-    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+    async fn confirm_attachment(
+        &self,
+        attachment_id: &AttachmentId,
+        container_id: &str,
+    ) -> Result<(), ApiError> {
         self.record_call(format!("attached {attachment_id} {container_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
-            id: attachment_id.to_string(),
+            id: attachment_id.clone(),
             node_id: NODE.into(),
             container_id: Some(container_id.to_string()),
             remove: false,
@@ -501,10 +505,10 @@ impl NodeDaemon for DaemonStub {
         Ok(())
     }
 
-    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
+    async fn detach(&self, attachment_id: &AttachmentId) -> Result<(), ApiError> {
         self.record_call(format!("detach {attachment_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
-            id: attachment_id.to_string(),
+            id: attachment_id.clone(),
             node_id: NODE.into(),
             container_id: None,
             remove: true,

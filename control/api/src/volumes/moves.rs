@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
 use skep_model::id::object_id;
-use skep_model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
+use skep_model::{CancelMove, Change, MoveId, Node, NodeState, StartMoves, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume_data::local_volumes;
@@ -37,7 +37,7 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
         }
         ("POST", []) => {
             let start = revalidate(&state, read_skep_json(body).await?)?;
-            let ids: Vec<String> = start
+            let ids: Vec<MoveId> = start
                 .moves
                 .iter()
                 .map(|volume_move| volume_move.id.clone())
@@ -46,7 +46,7 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
             ok(&ids)
         }
         ("DELETE", [id]) => {
-            let id = id.to_string();
+            let id = MoveId::from(*id);
             manager.propose(Change::CancelMove(CancelMove { id })).await?;
             ok(&())
         }
@@ -184,7 +184,7 @@ fn revalidate(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, Ap
             return Err(conflict(reason));
         }
         moves.push(VolumeMove {
-            id: object_id(rand::random()),
+            id: object_id(rand::random()).into(),
             services: group.services().into_iter().map(str::to_string).collect(),
             volumes: proposed.volumes,
             from: from.id.clone(),

@@ -115,7 +115,7 @@ impl Authority {
         let name = &mut params.distinguished_name;
         name.push(DnType::CommonName, subject.node_id.as_str());
         name.push(DnType::OrganizationalUnitName, role);
-        name.push(DnType::OrganizationName, &subject.cluster_id);
+        name.push(DnType::OrganizationName, subject.cluster_id.as_str());
         name.push(
             DnType::CustomDnType(SERIAL_NUMBER.to_vec()),
             serial_number(subject, now.max(0)),

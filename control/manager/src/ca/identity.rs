@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::{CertClaims, NodeId, Role};
+use skep_model::{CertClaims, ClusterId, NodeId, Role};
 
 use super::UnlockKey;
 use super::subject::parse_claims;
@@ -21,7 +21,7 @@ pub struct Identity {
     /// The certificate's common name (CN).
     pub node_id: NodeId,
     /// The certificate's organization (O).
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The certificate's organizational unit (OU): `swarm-manager` or `swarm-worker`.
     pub role: Role,
     /// The Raft id that the certificate names; 0 for a worker.

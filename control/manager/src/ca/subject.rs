@@ -37,7 +37,7 @@ pub fn parse_claims(der: &[u8]) -> Option<CertClaims> {
     let (since, raft_id, issued) = parse_serial_number(&single_value(name.iter_by_oid(&serial))?)?;
     let subject = Subject {
         node_id: single_value(name.iter_common_name())?.into(),
-        cluster_id: single_value(name.iter_organization())?,
+        cluster_id: single_value(name.iter_organization())?.into(),
         raft_id,
         since,
     };

@@ -13,7 +13,7 @@ use super::token;
 pub struct TokenGrant {
     pub role: Role,
     /// The token's id, if it has an expiry or a use limit. Empty for a permanent token.
-    pub join_token: String,
+    pub join_token: JoinTokenId,
 }
 
 /// Returns the SHA-256 of a token that has an expiry or a use limit. The swarm stores only this digest.
@@ -27,7 +27,7 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     let worker = token::constant_time_eq(presented, &cluster.worker_token);
     let permanent = |role| TokenGrant {
         role,
-        join_token: String::new(),
+        join_token: JoinTokenId::new(),
     };
     if manager || worker {
         return Some(permanent(if manager { Role::Manager } else { Role::Worker }));
@@ -61,7 +61,7 @@ mod tests {
     fn token_grants_its_role_until_expiry() {
         let text = |number| token::generate("root", [number; 16]);
         let ending = |number: u8, role: Role, expires_at, uses_left| JoinToken {
-            id: format!("t{number}"),
+            id: format!("t{number}").into(),
             role: role as i32,
             digest: token_digest(&text(number)),
             created_at: 0,
@@ -82,11 +82,11 @@ mod tests {
             let found = validate_token(&cluster, &text(number), now);
             found.map(|invitation| (invitation.role, invitation.join_token))
         };
-        assert_eq!(found(1, 0), Some((Role::Worker, String::new())));
-        assert_eq!(found(2, 0), Some((Role::Manager, String::new())));
-        assert_eq!(found(3, 99), Some((Role::Worker, "t3".to_string())));
+        assert_eq!(found(1, 0), Some((Role::Worker, JoinTokenId::new())));
+        assert_eq!(found(2, 0), Some((Role::Manager, JoinTokenId::new())));
+        assert_eq!(found(3, 99), Some((Role::Worker, "t3".into())));
         assert_eq!(found(3, 100), None);
-        assert_eq!(found(4, i64::MAX), Some((Role::Manager, "t4".to_string())));
+        assert_eq!(found(4, i64::MAX), Some((Role::Manager, "t4".into())));
         assert_eq!(found(5, 0), None);
         assert_eq!(found(6, 0), None);
     }

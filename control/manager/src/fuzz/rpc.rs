@@ -216,7 +216,7 @@ fn sign(authority: &Authority, der: &[u8]) {
     };
     let subject = Subject {
         node_id: WORKER.into(),
-        cluster_id: "cluster".to_string(),
+        cluster_id: "cluster".into(),
         raft_id: 0,
         since: LogPosition::default(),
     };

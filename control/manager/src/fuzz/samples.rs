@@ -93,14 +93,14 @@ fn worker_calls() -> Vec<Vec<Body>> {
     });
     let reports = reports.collect();
     let attach = CreateAttachment {
-        id: "plain".to_string(),
+        id: "plain".into(),
         network: "app".to_string(),
         names: vec!["box".to_string()],
         address: "10.0.0.77".to_string(),
         ..CreateAttachment::default()
     };
     let attached = UpdateAttachment {
-        id: "plain".to_string(),
+        id: "plain".into(),
         container_id: Some("c2".to_string()),
         ..UpdateAttachment::default()
     };

@@ -55,7 +55,7 @@ pub async fn init(
     let authority = Authority::generate()?;
     let subject = Subject {
         node_id: object_id(rand::random()).into(),
-        cluster_id: object_id(rand::random()),
+        cluster_id: object_id(rand::random()).into(),
         raft_id: 1,
         since: LogPosition {
             generation: FIRST_GENERATION,

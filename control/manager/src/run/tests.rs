@@ -489,7 +489,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
         crate::rpc::client::NodeClient::new(credentials(&joined.identity, joined.managers.addresses.clone()));
     one.write("app").await.unwrap();
     let request = CreateAttachment {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         node_id: "somebody-else".into(),
         network: "app".to_string(),
         ..Default::default()

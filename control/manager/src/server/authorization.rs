@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use parking_lot::Mutex;
-use skep_model::{CertClaims, NodeId, Roster, Subject};
+use skep_model::{CertClaims, ClusterId, NodeId, Roster, Subject};
 use skep_orchestrator::authorization::{Access, Denied, View};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -105,7 +105,7 @@ struct Connection {
 /// Authorizes calls and connections.
 pub struct Authorizer {
     group: Arc<Group>,
-    cluster_id: String,
+    cluster_id: ClusterId,
     /// The list of managers that this node received when it became a manager.
     initial_roster: Roster,
     /// Open connections of nodes.
@@ -116,10 +116,10 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    pub fn new(group: Arc<Group>, cluster_id: &str, initial_roster: Roster) -> Authorizer {
+    pub fn new(group: Arc<Group>, cluster_id: &ClusterId, initial_roster: Roster) -> Authorizer {
         Authorizer {
             group,
-            cluster_id: cluster_id.to_string(),
+            cluster_id: cluster_id.clone(),
             initial_roster,
             connections: Mutex::default(),
             budgets: Mutex::default(),

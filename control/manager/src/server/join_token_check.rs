@@ -3,7 +3,7 @@
 //! `rpc/core/join_limiter.rs`.
 
 use skep_model::id::object_id;
-use skep_model::{Cluster, NodeId, Role};
+use skep_model::{Cluster, JoinTokenId, NodeId, Role};
 use tonic::{Extensions, Status};
 
 use super::ServerState;
@@ -30,7 +30,7 @@ impl ServerState {
     ) -> Result<TokenGrant, Status> {
         let awaited = imported_role.map(|role| TokenGrant {
             role,
-            join_token: String::new(),
+            join_token: JoinTokenId::new(),
         });
         let grant = awaited
             .or_else(|| validate_token(cluster, text, self.group.clock().now()))

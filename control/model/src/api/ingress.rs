@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::id::FloatingIpId;
+
 /// The response to `GET /skep/ingress`: the floating IPs, as this node's failure detector sees them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -46,7 +48,7 @@ pub struct ProviderInfo {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressInfo {
-    pub id: String,
+    pub id: FloatingIpId,
     /// The floating IP in CIDR notation.
     pub address: String,
     pub interface: String,
@@ -79,7 +81,7 @@ pub struct AddAddress {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressAdded {
-    pub id: String,
+    pub id: FloatingIpId,
     pub address: Option<String>,
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::finding::Finding;
-use crate::{NodeId, TaskId};
+use crate::{ClusterId, NodeId, TaskId};
 
 /// The response to `GET /skep/status`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ pub struct MemberStatus {
     pub storage_error: String,
     pub node_id: NodeId,
     pub hostname: Option<String>,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub address: String,
     /// Why this node's manager has halted.
     pub manager_error: Option<String>,

@@ -2,11 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::id::JoinTokenId;
+
 /// An entry of `GET /skep/swarm/tokens`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TokenInfo {
-    pub id: String,
+    pub id: JoinTokenId,
     pub role: String,
     pub uses_left: Option<u32>,
     pub created_at: String,
@@ -28,7 +30,7 @@ pub struct CreateToken {
 /// The response to `POST /skep/swarm/tokens`. Does not implement `Debug`, so that the token is not logged.
 #[derive(Serialize, Deserialize)]
 pub struct TokenCreated {
-    pub id: String,
+    pub id: JoinTokenId,
     pub token: String,
     /// The address of the manager that created the token.
     pub address: Option<String>,

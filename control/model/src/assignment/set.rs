@@ -23,7 +23,10 @@ use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
 use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
 use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
-use crate::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::{
+    AttachmentId, FloatingIpId, LeaseId, MoveId, NetworkId, NodeId, ReplicationId, SecretOrConfigId,
+    ServiceId, TaskId, VolumeJobId,
+};
 
 /// One message of the assignment stream. If the node's assignments are not at the index `applies_to`, the
 /// node restarts the stream.
@@ -157,7 +160,7 @@ items! {
     peers: NodeId => PeerAssignment = "2", |peer| peer.node_id.clone();
     /// All services with ports published through the mesh.
     published: ServiceId => PublishedServiceAssignment = "3", |service| service.service_id.clone();
-    floating_ips: String => FloatingIpAssignment = "4", |address| address.id.clone();
+    floating_ips: FloatingIpId => FloatingIpAssignment = "4", |address| address.id.clone();
     /// Networks that this node hosts.
     networks: NetworkId => NetworkAssignment = "5", |network| network.network_id.clone();
     /// Services on a network that this node hosts.
@@ -171,7 +174,7 @@ items! {
     /// This node's tasks that have ended and are still in the swarm's history.
     ended: TaskId => EndedTaskAssignment = "9", |task| task.task_id.clone();
     /// The network attachments of this node's standalone containers.
-    attachments: String => AttachmentAssignment = "10", |attachment| attachment.id.clone();
+    attachments: AttachmentId => AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
     payloads: String => PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
     /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and
@@ -179,8 +182,8 @@ items! {
     gateways: ServiceId => GatewayAssignment = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
     exposed: ServiceId => ExposedServiceAssignment = "13", |service| service.service_id.clone();
-    certificates: String => CertificateAssignment = "14", |certificate| certificate.id.clone();
-    challenges: String => ChallengeAssignment = "15", |challenge| challenge.id.clone();
+    certificates: SecretOrConfigId => CertificateAssignment = "14", |certificate| certificate.id.clone();
+    challenges: SecretOrConfigId => ChallengeAssignment = "15", |challenge| challenge.id.clone();
     /// DNS zones for clients outside of the swarm.
     zones: String => ZoneAssignment = "16", |zone| zone.name.clone();
     /// Services that have names in the DNS zones. Empty while there is no zone.
@@ -192,16 +195,16 @@ items! {
     /// The proxies in front of the gateway. Empty while `deny_list` is empty.
     trusted_proxies: String => TrustedProxyAssignment = "27", |proxy| proxy.network.to_string();
     /// Moves of volumes from or to this node.
-    moves: String => MoveAssignment = "30", |of| of.id.clone();
+    moves: MoveId => MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.
-    volume_jobs: String => VolumeJobAssignment = "31", |item| item.job.id.clone();
+    volume_jobs: VolumeJobId => VolumeJobAssignment = "31", |item| item.job.id.clone();
     /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to
     /// restore, and never writes it to disk.
     repositories: String => RepositoryAssignment = "33", |repository| repository.location.clone();
     /// The volume replications in which this node is the source or the standby.
-    replications: String => ReplicationAssignment = "34", |replication| replication.id.clone();
+    replications: ReplicationId => ReplicationAssignment = "34", |replication| replication.id.clone();
     /// The volume leases for which this node is the holder or a witness.
-    leases: String => LeaseAssignment = "35", |lease| lease.terms.id.clone();
+    leases: LeaseId => LeaseAssignment = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.
     volumes: String => VolumeAssignment = "36", |volume| volume.expected.name.clone();
     /// The pending request for a volume scan (at most one).

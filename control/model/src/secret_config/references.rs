@@ -8,13 +8,15 @@ use prost::Message;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use crate::id::SecretOrConfigId;
 use crate::json::is_empty;
 
 /// A service's use of a secret or config.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::wire")]
 pub struct PayloadReference {
-    #[prost(string, tag = "1")]
-    pub id: String,
+    #[prost(message, required, tag = "1")]
+    pub id: SecretOrConfigId,
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(message, optional, tag = "3")]
@@ -29,7 +31,7 @@ impl PayloadReference {
     /// needs two revisions of the same secret or config during an update.
     pub fn content_id(&self) -> String {
         match self.revision {
-            0 => self.id.clone(),
+            0 => self.id.to_string(),
             revision => format!("{}.{revision}", self.id),
         }
     }
@@ -64,11 +66,11 @@ struct ReferenceJson {
     #[serde(rename = "Runtime", skip_serializing)]
     runtime: Option<IgnoredAny>,
     #[serde(rename = "SecretID", skip_serializing_if = "is_empty")]
-    secret_id: String,
+    secret_id: SecretOrConfigId,
     #[serde(rename = "SecretName", skip_serializing_if = "is_empty")]
     secret_name: String,
     #[serde(rename = "ConfigID", skip_serializing_if = "is_empty")]
-    config_id: String,
+    config_id: SecretOrConfigId,
     #[serde(rename = "ConfigName", skip_serializing_if = "is_empty")]
     config_name: String,
 }

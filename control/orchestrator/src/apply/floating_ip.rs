@@ -101,7 +101,7 @@ pub fn remove(state: &mut ClusterState, c: &RemoveFloatingIp) -> ApplyResult {
     Ok(Applied::default())
 }
 
-fn find(state: &ClusterState, id: &str) -> Result<Arc<FloatingIp>, Rejection> {
+fn find(state: &ClusterState, id: &FloatingIpId) -> Result<Arc<FloatingIp>, Rejection> {
     let found = state.floating_ips.get(id).cloned();
     found.ok_or_else(|| not_found("floating IP", id))
 }

@@ -41,7 +41,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveJoinToken) -
 
 /// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after
 /// all other checks of the joining node have passed.
-pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &str) -> Result<(), Rejection> {
+pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &JoinTokenId) -> Result<(), Rejection> {
     if id.is_empty() {
         return Ok(());
     }

@@ -161,7 +161,7 @@ fn fail_all(state: &mut ClusterState, at: ApplyContext, phase: VolumeJobPhase, r
     }
 }
 
-fn fail(state: &mut ClusterState, at: ApplyContext, id: &str, reason: &str) {
+fn fail(state: &mut ClusterState, at: ApplyContext, id: &VolumeJobId, reason: &str) {
     let status = VolumeJobStatus {
         error: reason.to_string(),
         ..VolumeJobStatus::default()
@@ -187,7 +187,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumeJob) -
 fn advance(
     state: &mut ClusterState,
     at: ApplyContext,
-    id: &str,
+    id: &VolumeJobId,
     phase: VolumeJobPhase,
     status: VolumeJobStatus,
 ) {

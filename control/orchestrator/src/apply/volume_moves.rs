@@ -131,13 +131,13 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> App
 /// Fails all unfinished moves after a manager was restored from old data, because it cannot know their
 /// progress.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
-    let ids: Vec<String> = state.volume_moves.keys().cloned().collect();
+    let ids: Vec<MoveId> = state.volume_moves.keys().cloned().collect();
     for id in ids {
         fail(state, at, &id, "the swarm was restored");
     }
 }
 
-fn fail(state: &mut ClusterState, at: ApplyContext, id: &str, error: &str) {
+fn fail(state: &mut ClusterState, at: ApplyContext, id: &MoveId, error: &str) {
     let Some(volume_move) = state
         .volume_moves
         .get_mut(id)

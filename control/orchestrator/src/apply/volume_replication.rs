@@ -25,7 +25,7 @@ pub fn set_interval(state: &mut ClusterState, at: ApplyContext, c: &SetReplicati
     if c.interval == 0 {
         let groups = policy::all_groups(state);
         let requested = groups.iter().filter(|group| group.settings.is_ok());
-        let needed: BTreeSet<String> = requested
+        let needed: BTreeSet<ReplicationId> = requested
             .flat_map(|group| group.replications(state))
             .map(|replication| replication.id.clone())
             .collect();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_model::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_model::{AttachmentId, NetworkId, NodeId, ServiceId, TaskId};
 
 use crate::state::*;
 
@@ -16,7 +16,7 @@ pub struct StaleSet<'a> {
     pub networks: BTreeSet<&'a NetworkId>,
     pub services: BTreeSet<&'a ServiceId>,
     pub tasks: BTreeSet<&'a TaskId>,
-    pub attachments: BTreeSet<&'a String>,
+    pub attachments: BTreeSet<&'a AttachmentId>,
     /// The nodes whose tasks use a network, a secret or a config that has changed.
     pub hosts: BTreeSet<&'a NodeId>,
 }

@@ -158,7 +158,11 @@ pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
 /// A plain container's workload. The container has no rules, but rules can name it.
 pub fn container_workload(attachment: &Attachment) -> WorkloadAssignment {
     WorkloadAssignment {
-        name: attachment.names.first().unwrap_or(&attachment.id).clone(),
+        name: attachment
+            .names
+            .first()
+            .cloned()
+            .unwrap_or_else(|| attachment.id.to_string()),
         is_container: true,
         ..WorkloadAssignment::default()
     }

@@ -19,7 +19,7 @@ pub const RETENTION: Nanos = 30 * 24 * 3600 * SECOND;
 const MAX_OLD_CONTENTS: usize = 10;
 
 /// The revision of a secret or config in a task's spec. `None` if the spec does not refer to `id`.
-pub fn revision_in(spec: &TaskSpec, kind: PayloadKind, id: &str) -> Option<u64> {
+pub fn revision_in(spec: &TaskSpec, kind: PayloadKind, id: &SecretOrConfigId) -> Option<u64> {
     let found = references(&spec.container).find(|(other, reference)| *other == kind && reference.id == id);
     found.map(|(_, reference)| reference.revision)
 }
@@ -77,7 +77,7 @@ pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String
 }
 
 /// The old contents that have expired, as (kind, id, revision).
-pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, String, u64)> {
+pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, SecretOrConfigId, u64)> {
     let mut expired = Vec::new();
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         for payload in state.payloads(kind).values() {
@@ -93,7 +93,13 @@ pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, String
 }
 
 /// Whether a service, an unfinished task or the rollback of a recent update uses this content.
-fn is_needed(state: &ClusterState, kind: PayloadKind, id: &str, revision: u64, now: Timestamp) -> bool {
+fn is_needed(
+    state: &ClusterState,
+    kind: PayloadKind,
+    id: &SecretOrConfigId,
+    revision: u64,
+    now: Timestamp,
+) -> bool {
     let uses = |spec: &TaskSpec| revision_in(spec, kind, id) == Some(revision);
     let needs = |service: &Service| {
         let is_recent = now.saturating_sub(service.meta.updated_at) < RETENTION;

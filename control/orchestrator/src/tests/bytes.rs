@@ -82,13 +82,13 @@ fn ingress_bytes() {
         constraints: vec!["node.id==n1".into()],
     };
     world.apply(Change::CreateFloatingIp(CreateFloatingIp {
-        id: id(),
+        id: id().into(),
         spec: spec.clone(),
     }));
     world.plan();
     let node_id = "n1".to_string();
     world.apply(Change::MoveFloatingIp(MoveFloatingIp {
-        id: id(),
+        id: id().into(),
         node_id: node_id.into(),
     }));
     let description = NodeDescription {
@@ -108,7 +108,7 @@ fn ingress_bytes() {
         id: "a2".into(),
         spec,
     }));
-    world.apply(Change::RemoveFloatingIp(RemoveFloatingIp { id: id() }));
+    world.apply(Change::RemoveFloatingIp(RemoveFloatingIp { id: id().into() }));
     let lines = world.log[start..].iter().map(|(_, c)| c.encode_to_vec());
     let lines: Vec<String> = [bytes].into_iter().chain(lines).map(|l| hex(&l)).collect();
     insta::assert_snapshot!(lines.join("\n\n"));

@@ -26,7 +26,7 @@ fn swarm(nodes: usize, addresses: usize) -> World {
 
 fn add(world: &mut World, n: usize) {
     let applied = world.apply(Change::CreateFloatingIp(CreateFloatingIp {
-        id: format!("a{n:02}"),
+        id: format!("a{n:02}").into(),
         spec: FloatingIpSpec {
             address: format!("192.168.50.{}/24", 100 + n),
             ..Default::default()
@@ -51,7 +51,7 @@ fn name(world: &World, index: u32) -> String {
 }
 
 fn preferred_nodes(world: &World) -> BTreeMap<String, String> {
-    let first = |a: &FloatingIp| Some((a.id.clone(), name(world, *a.owners.first()?)));
+    let first = |a: &FloatingIp| Some((a.id.to_string(), name(world, *a.owners.first()?)));
     world
         .state
         .floating_ips
@@ -127,7 +127,7 @@ proptest! {
         let dead = format!("n{:02}", dead.index(nodes));
         let heirs: BTreeMap<String, String> = world.state.floating_ips.values().map(|a| {
             let heir = a.owners.iter().map(|o| name(&world, *o)).find(|o| *o != dead);
-            (a.id.clone(), heir.expect("no heir"))
+            (a.id.to_string(), heir.expect("no heir"))
         }).collect();
         let live_nodes: Vec<String> = live_nodes(&world).into_iter().filter(|n| *n != dead).collect();
         let count = |node: &String| heirs.values().filter(|heir| *heir == node).count();

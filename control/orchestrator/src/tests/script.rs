@@ -102,7 +102,7 @@ fn run_line(world: &mut World, line: &str) -> String {
         ["service", verb, name, options @ ..] => service_command(world, verb, name, options),
         ["attach", id, node, network, rest @ ..] => {
             let change = CreateAttachment {
-                id: id.to_string(),
+                id: (*id).into(),
                 node_id: (*node).into(),
                 network: network.to_string(),
                 names: vec![format!("container-{id}")],
@@ -114,7 +114,7 @@ fn run_line(world: &mut World, line: &str) -> String {
         }
         ["detach", id, node] => {
             let change = UpdateAttachment {
-                id: id.to_string(),
+                id: (*id).into(),
                 node_id: (*node).into(),
                 container_id: None,
                 remove: true,
@@ -489,7 +489,7 @@ fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str,
             spec.data = word.to_string().into();
             Change::CreatePayload(CreatePayload {
                 kind: kind_number,
-                id,
+                id: id.into(),
                 spec,
             })
         }
@@ -503,14 +503,14 @@ fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str,
             }
             Change::UpdatePayload(UpdatePayload {
                 kind: kind_number,
-                id,
+                id: id.into(),
                 version,
                 spec,
             })
         }
         _ => Change::RemovePayload(RemovePayload {
             kind: kind_number,
-            id,
+            id: id.into(),
         }),
     };
     apply_and_describe(world, change)
@@ -532,11 +532,11 @@ fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
                     _ => panic!("unknown option {option}"),
                 }
             }
-            Change::CreateFloatingIp(CreateFloatingIp { id, spec })
+            Change::CreateFloatingIp(CreateFloatingIp { id: id.into(), spec })
         }
-        ("rm", [_]) => Change::RemoveFloatingIp(RemoveFloatingIp { id }),
+        ("rm", [_]) => Change::RemoveFloatingIp(RemoveFloatingIp { id: id.into() }),
         ("move", [_, node]) => Change::MoveFloatingIp(MoveFloatingIp {
-            id,
+            id: id.into(),
             node_id: (*node).into(),
         }),
         _ => panic!("unknown command: ingress {verb} {words:?}"),

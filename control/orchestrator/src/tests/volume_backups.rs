@@ -89,7 +89,7 @@ pub fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
 
 pub fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     let mut report = ReportVolumeJob {
-        id: id.to_string(),
+        id: id.into(),
         node_id: "n1".into(),
         phase: phase as i32,
         ..ReportVolumeJob::default()
@@ -112,7 +112,7 @@ pub fn items(world: &World, node_id: &str) -> Assignments {
 /// Starts the job `r`, which restores `data` on `n1`.
 fn start_restore(world: &mut World) {
     let job = VolumeJob {
-        id: "r".to_string(),
+        id: "r".into(),
         kind: Restore as i32,
         node_id: "n1".into(),
         volumes: vec!["data".to_string()],
@@ -276,7 +276,10 @@ fn a_restore_swaps_data_only_while_no_task_runs() {
     let reason = String::new();
     assert!(
         world
-            .apply(Change::CancelVolumeJob(CancelVolumeJob { id, reason }))
+            .apply(Change::CancelVolumeJob(CancelVolumeJob {
+                id: id.into(),
+                reason
+            }))
             .rejection
             .is_some()
     );

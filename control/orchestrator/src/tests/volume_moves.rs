@@ -71,7 +71,7 @@ struct Host {
     ended: BTreeSet<String>,
     disk: Disk,
     /// The results of last passes, by the move's id.
-    received: BTreeMap<String, Disk>,
+    received: BTreeMap<MoveId, Disk>,
 }
 
 struct Simulation {
@@ -349,7 +349,7 @@ impl Simulation {
         let id = id.to_string();
         let node_id = node_id.to_string();
         self.world.apply(Change::ReportMove(ReportMove {
-            id,
+            id: id.into(),
             node_id: node_id.into(),
             status,
         }));

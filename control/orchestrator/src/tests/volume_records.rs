@@ -240,7 +240,7 @@ fn a_new_swarm_takes_over_the_volumes_of_a_lost_one() {
 #[test]
 fn a_node_uses_only_data_with_the_expected_marker() {
     let marker = |id: &str, generation, backup_number| VolumeMarker {
-        id: id.to_string(),
+        id: id.into(),
         generation,
         backup_number,
         ..VolumeMarker::default()

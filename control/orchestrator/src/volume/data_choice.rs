@@ -105,7 +105,10 @@ fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Resul
         || group_volumes.any(|volume| volume.state() == VolumeState::Unreadable)
     {
         let volume_move = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
-        let moves = vec![VolumeMove { id, ..volume_move }];
+        let moves = vec![VolumeMove {
+            id: id.into(),
+            ..volume_move
+        }];
         return Ok(Change::StartMoves(StartMoves { moves }));
     }
     if !state.may_run(&replication.to) {
@@ -115,7 +118,7 @@ fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Resul
         ));
     }
     Ok(Change::StartVolumeJob(VolumeJob {
-        id,
+        id: id.into(),
         kind: VolumeJobKind::Restore as i32,
         node_id: record.node_id.clone(),
         volumes: replication.volumes.clone(),

@@ -39,7 +39,7 @@ impl CertificateStore {
         let labels = labels.map(|(name, value)| (name.to_string(), value.to_string()));
         let change = CreatePayload {
             kind: kind.into(),
-            id: object_id(rand::random()),
+            id: object_id(rand::random()).into(),
             spec: PayloadSpec {
                 name,
                 labels: labels.into(),
@@ -63,7 +63,7 @@ impl CertificateStore {
         &self,
         state: &ClusterState,
         kind: PayloadKind,
-        id: &str,
+        id: &SecretOrConfigId,
         reason: &str,
     ) -> StoreResult {
         let name = state
@@ -73,7 +73,7 @@ impl CertificateStore {
         tracing::info!(name, reason, "remove a {}", kind.as_str());
         let change = RemovePayload {
             kind: kind.into(),
-            id: id.to_string(),
+            id: id.clone(),
         };
         self.manager
             .propose_as_leader(Change::RemovePayload(change))

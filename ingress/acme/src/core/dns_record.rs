@@ -2,7 +2,7 @@
 //! stored in the swarm before it is sent to the DNS provider, so that any later leader can remove it.
 
 use serde::{Deserialize, Serialize};
-use skep_model::PayloadSpec;
+use skep_model::{PayloadSpec, SecretOrConfigId};
 
 use super::dns_challenge::DnsChallenges;
 
@@ -39,7 +39,7 @@ pub struct DnsRecord {
 #[derive(Clone, Debug, Default)]
 pub struct StoredRecord {
     /// The config's id.
-    pub id: String,
+    pub id: SecretOrConfigId,
     /// Raft index of the last change.
     pub version: u64,
     /// When the config was created, in Unix seconds.

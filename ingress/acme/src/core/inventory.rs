@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_model::{Payload, PayloadSpec};
+use skep_model::{Payload, PayloadSpec, SecretOrConfigId};
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
 
@@ -89,7 +89,7 @@ impl<'a> NameIndex<'a> {
 #[derive(Clone, Debug)]
 pub struct StoredCertificate {
     /// The secret's id.
-    pub id: String,
+    pub id: SecretOrConfigId,
     /// The secret's name.
     pub name: String,
     pub title: String,
@@ -106,7 +106,7 @@ pub struct StoredCertificate {
 #[derive(Clone, Debug)]
 pub struct Order {
     /// The secret's id.
-    pub id: String,
+    pub id: SecretOrConfigId,
     /// Raft index of the last change.
     pub version: u64,
     /// The order's secret, whose data is the certificate's key in PEM.
@@ -119,7 +119,7 @@ pub struct Order {
 #[derive(Clone, Debug)]
 pub struct ChallengeResponse {
     /// The config's id.
-    pub id: String,
+    pub id: SecretOrConfigId,
     /// Raft index of the last change.
     pub version: u64,
     pub domain: String,
@@ -127,7 +127,7 @@ pub struct ChallengeResponse {
 }
 
 /// Certificates that were already parsed, by the id of their secret. A secret's data never changes.
-pub type ParseCache = BTreeMap<String, Result<Arc<Certificate>, CertificateError>>;
+pub type ParseCache = BTreeMap<SecretOrConfigId, Result<Arc<Certificate>, CertificateError>>;
 
 pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory {
     let records = state.configs.values().filter_map(|config| stored_record(config));

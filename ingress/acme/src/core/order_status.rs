@@ -128,7 +128,7 @@ mod tests {
             authorization: format!("{domain}.key"),
         };
         let response = |domain: &str, version| ChallengeResponse {
-            id: String::new(),
+            id: Default::default(),
             version,
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::PayloadKind;
+use skep_model::{PayloadKind, SecretOrConfigId};
 
 use super::certificate::Certificate;
 use super::domain_sets::DesiredCertificate;
@@ -37,7 +37,7 @@ pub struct PlanInput<'a> {
 pub enum Step<'a> {
     Remove {
         kind: PayloadKind,
-        id: &'a str,
+        id: &'a SecretOrConfigId,
         reason: &'static str,
     },
     /// Store a new order, which is then sent to the ACME server immediately.
@@ -57,7 +57,10 @@ pub enum Step<'a> {
     /// Continue an order that has been placed.
     Advance { order: &'a Order },
     /// Ask the server when to renew.
-    QueryRenewal { secret: &'a str, certificate: &'a str },
+    QueryRenewal {
+        secret: &'a SecretOrConfigId,
+        certificate: &'a str,
+    },
 }
 
 pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
@@ -66,7 +69,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     let secret = PayloadKind::Secret;
     let config = PayloadKind::Config;
     let mut steps: Vec<Step<'a>> = Vec::new();
-    let mut remove = |kind, id: &'a str, reason| steps.push(Step::Remove { kind, id, reason });
+    let mut remove = |kind, id: &'a SecretOrConfigId, reason| steps.push(Step::Remove { kind, id, reason });
     for order in abandoned {
         remove(secret, &order.id, "it is not needed any more");
     }

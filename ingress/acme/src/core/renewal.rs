@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use ring::digest::{SHA256, digest};
 
 use super::certificate::Certificate;
+use skep_model::SecretOrConfigId;
 
 /// The ACME server's renewal info for each certificate, by secret id.
-pub type Renewals = BTreeMap<String, Renewal>;
+pub type Renewals = BTreeMap<SecretOrConfigId, Renewal>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {

@@ -21,7 +21,7 @@ pub fn cluster(cluster: &mut Message) -> Cluster {
     });
     let or = |value: u32, default: u32| if value == 0 { default } else { value };
     Cluster {
-        id: cluster.string(1),
+        id: cluster.string(1).into(),
         meta: meta(cluster),
         spec: cluster.message(3, "Spec", spec),
         default_address_pools: cluster.strings(11),

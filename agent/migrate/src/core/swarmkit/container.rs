@@ -55,7 +55,7 @@ pub fn container(spec: &mut Message) -> ContainerSpec {
 fn reference(reference: &mut Message) -> PayloadReference {
     reference.mark_unsupported_if_set(4, "configs for the runtime (credential specs)");
     PayloadReference {
-        id: reference.string(1),
+        id: reference.string(1).into(),
         name: reference.string(2),
         file: reference.optional(3, "File", |file| FileTarget {
             name: file.string(1),

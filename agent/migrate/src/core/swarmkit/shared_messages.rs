@@ -69,7 +69,7 @@ pub fn config(config: &mut Message) -> (PayloadKind, Payload) {
 
 fn payload(payload: &mut Message) -> Payload {
     Payload {
-        id: payload.string(1),
+        id: payload.string(1).into(),
         meta: meta(payload),
         spec: payload.message(3, "Spec", |spec| {
             let (name, labels) = annotations(spec);

@@ -72,7 +72,7 @@ fn addresses(items: &Assignments, alive: &[(u32, bool)], name: &str) -> Vec<Stri
 
 fn ingress(id: &str, address: &str, dedicated: bool) -> Assignments {
     Assignments::single(FloatingIpAssignment {
-        id: id.to_string(),
+        id: id.into(),
         address: address.parse().unwrap(),
         dedicated,
         ..FloatingIpAssignment::default()

@@ -51,7 +51,7 @@ fn items() -> Assignments {
         ..Default::default()
     };
     let attachment = AttachmentAssignment {
-        id: "a1".to_string(),
+        id: "a1".into(),
         network: on("swarm-n1", "10.0.1.9/24"),
         container_id: String::new(),
         ..Default::default()

@@ -101,7 +101,7 @@ mod tests {
         };
         let address = |id: &str, index, address: &str| {
             Assignments::single(FloatingIpAssignment {
-                id: id.to_string(),
+                id: id.into(),
                 index,
                 address: address.parse().unwrap(),
                 interface: "eth1".to_string(),

@@ -3,6 +3,7 @@
 
 use prost::{Enumeration, Message as _};
 use ring::hmac;
+use skep_model::LeaseId;
 
 /// The witnesses' UDP port.
 pub const PORT: u16 = 7949;
@@ -21,11 +22,12 @@ pub enum Kind {
 
 /// A request or a response. A response echoes the request, with a different `kind`.
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(prost_path = "skep_model::wire")]
 pub struct Message {
     #[prost(enumeration = "Kind", tag = "1")]
     pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub lease_id: String,
+    #[prost(message, required, tag = "2")]
+    pub lease_id: LeaseId,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     /// A random number for each run of the watchdog, so that a response to an earlier run does not count.

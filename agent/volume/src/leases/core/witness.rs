@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_model::LeaseAssignment;
+use skep_model::{LeaseAssignment, LeaseId};
 
 use super::message::{Kind, Message};
 
@@ -11,14 +11,14 @@ pub struct Witness {
     id: String,
     /// When each lease was last granted. After a restart, the witness does not know that, so it assumes that
     /// it has just granted all leases.
-    granted_at: BTreeMap<String, Duration>,
+    granted_at: BTreeMap<LeaseId, Duration>,
     /// For each lease, the newest epoch in which this witness has voted for a failover. The caller must store
     /// this before reporting a vote to the managers.
-    pub votes: BTreeMap<String, u64>,
+    pub votes: BTreeMap<LeaseId, u64>,
 }
 
 impl Witness {
-    pub fn new(id: String, votes: BTreeMap<String, u64>) -> Witness {
+    pub fn new(id: String, votes: BTreeMap<LeaseId, u64>) -> Witness {
         Witness {
             id,
             granted_at: BTreeMap::new(),
@@ -58,7 +58,7 @@ impl Witness {
     }
 
     /// A lower bound for the time since this witness last granted the lease.
-    pub fn time_since_grant(&self, id: &str, now: Duration) -> Duration {
+    pub fn time_since_grant(&self, id: &LeaseId, now: Duration) -> Duration {
         self.granted_at
             .get(id)
             .map_or(Duration::ZERO, |at| now.saturating_sub(*at))

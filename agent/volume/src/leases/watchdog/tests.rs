@@ -34,7 +34,9 @@ impl Scripted {
             response: RefCell::default(),
         };
         let mut config = WatchdogConfig::for_current_version(Path::new(""));
-        config.leases.insert(lease.assignment.terms.id.clone(), lease);
+        config
+            .leases
+            .insert(lease.assignment.terms.id.to_string().into(), lease);
         host.files().write_config(&config).unwrap();
         fs::write(host.freezer(), "0").unwrap();
         host

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_model::ClusterSpec;
+use skep_model::{ClusterId, ClusterSpec};
 use skep_orchestrator::ipam::DEFAULT_POOL;
 use skep_orchestrator::root_ca;
 
@@ -17,7 +17,7 @@ use super::MetaDto;
 #[serde(rename_all = "PascalCase")]
 pub struct ClusterInfo {
     #[serde(rename = "ID")]
-    pub id: String,
+    pub id: ClusterId,
     #[serde(flatten)]
     pub meta: MetaDto,
     pub spec: ClusterSpec,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use skep_model::{Payload, PayloadKind, PayloadSpec};
+use skep_model::{Payload, PayloadKind, PayloadSpec, SecretOrConfigId};
 
 use super::MetaDto;
 
@@ -11,7 +11,7 @@ use super::MetaDto;
 #[serde(rename_all = "PascalCase")]
 pub struct PayloadDto {
     #[serde(rename = "ID")]
-    id: String,
+    id: SecretOrConfigId,
     #[serde(flatten)]
     meta: MetaDto,
     spec: PayloadSpec,

@@ -15,13 +15,13 @@ async fn create_config(manager: &Node, number: usize) -> PayloadReference {
     };
     let create = CreatePayload {
         kind: PayloadKind::Config as i32,
-        id: name.clone(),
+        id: name.clone().into(),
         spec,
     };
     let manager = &manager.running.manager;
     manager.propose(Change::CreatePayload(create)).await.unwrap();
     let mut reference = PayloadReference {
-        id: name.clone(),
+        id: name.clone().into(),
         name: name.clone(),
         ..Default::default()
     };

@@ -253,7 +253,7 @@ async fn floating_ip_added_via_follower_is_ranked_and_sent_to_nodes() {
     let mut worker = FakeNode::new(&joined.identity, joined.managers.addresses.clone());
     worker.step().await;
     let create = CreateFloatingIp {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: FloatingIpSpec {
             address: "192.0.2.100/24".to_string(),
             constraints: vec!["node.role==worker".to_string()],

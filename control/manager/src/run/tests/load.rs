@@ -51,7 +51,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 fn config(name: &str, bytes: usize) -> Change {
     Change::CreatePayload(CreatePayload {
         kind: PayloadKind::Config as i32,
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         spec: PayloadSpec {
             name: name.to_string(),
             data: vec![b'x'; bytes].into(),

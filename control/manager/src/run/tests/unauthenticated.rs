@@ -23,7 +23,7 @@ const WORKER: i32 = Role::Worker as i32;
 async fn token_for(node: &Node, uses: u32) -> String {
     let text = token::generate(&node.cluster().root_ca_cert, rand::random());
     let token = JoinToken {
-        id: object_id(rand::random()),
+        id: object_id(rand::random()).into(),
         role: WORKER,
         digest: token_digest(&text),
         uses_left: Some(uses),

@@ -17,7 +17,7 @@ use crate::volume_data::records::lookup;
 /// listed, its task history keeps it on its node.
 const MAX_USERS: usize = 256;
 
-pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {
+pub fn update(state: &mut ClusterState, id: &VolumeId, change: impl FnOnce(&mut VolumeRecord)) {
     if let Some(mut record) = state.volumes.edit(id) {
         change(&mut record);
     }
@@ -25,12 +25,12 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
 
 /// Creates the record of a volume that adopts whatever data the node has under that name. Returns the
 /// record's id.
-pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> String {
+pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> VolumeId {
     // Derive the id from a key that only managers know. A worker then cannot guess the id to claim a volume
     // that was never assigned to it.
     let key = state.cluster.as_ref().map(|cluster| &cluster.commit_proof_key);
     let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
-    let id = object_id(std::array::from_fn(|i| hash[i]));
+    let id = VolumeId::from(object_id(std::array::from_fn(|i| hash[i])));
     let record = VolumeRecord {
         id: id.clone(),
         name: name.to_string(),
@@ -75,7 +75,7 @@ pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &Node
 }
 
 /// Records that the slot `user` uses this volume, and no other volume of the same name.
-pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
+pub fn add_user(state: &mut ClusterState, id: &VolumeId, user: &str) {
     let Some(record) = state
         .volumes
         .get(id)
@@ -134,7 +134,7 @@ pub fn start_generation_from_backup(
 }
 
 /// Records that the node has the data of the current generation.
-pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     update(state, id, |record| {
         record.is_established = true;
         record.resumes = 0;
@@ -147,7 +147,7 @@ pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
 
 /// Records that the volume is now on `node_id`, and updates the tasks that use it. If that node already has a
 /// volume of the same name, the existing volume is marked as lost.
-pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &NodeId) {
+pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, node_id: &NodeId) {
     let Some(stored) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
     };
@@ -171,7 +171,7 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
     }
     record.hostname = state.name_of_node(node_id).to_string();
     record.set_state(VolumeState::Unknown);
-    state.volumes.insert(id.to_string(), Arc::new(record));
+    state.volumes.insert(id.clone(), Arc::new(record));
 }
 
 /// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as

@@ -35,13 +35,13 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
 
 /// Updates the volumes' `replicas` from the markers that the node has reported. Returns the ids of all
 /// volumes that are recorded on the node or reported by it.
-fn set_replicas(state: &mut ClusterState, node_id: &NodeId, markers: &[VolumeMarker]) -> BTreeSet<String> {
+fn set_replicas(state: &mut ClusterState, node_id: &NodeId, markers: &[VolumeMarker]) -> BTreeSet<VolumeId> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
     let ids = recorded
         .chain(reported)
         .filter(|id| state.volumes.contains_key(*id));
-    let ids: BTreeSet<String> = ids.cloned().collect();
+    let ids: BTreeSet<VolumeId> = ids.cloned().collect();
     for id in &ids {
         let record = &state.volumes[id.as_str()];
         let is_replica = |marker: &&VolumeMarker| {
@@ -95,7 +95,7 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
 
 /// Promotes a copy that a node has reported, so that it becomes the volume's valid data. Does nothing if a
 /// task may have written to the recorded data in the meantime.
-fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
+fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
     };

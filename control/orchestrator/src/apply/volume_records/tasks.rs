@@ -92,7 +92,7 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
 
 /// Creates the record of a volume on the node. The slots of tasks that already read the volume there become
 /// its `users`.
-fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> String {
+fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> VolumeId {
     let follows = |task: &Task| {
         let mut mounts = lookup::mounts(state, task).into_iter();
         mounts.any(|mount| mount.follows_slot && mount.name == name)
@@ -112,7 +112,7 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId,
 
 /// Relocates a volume that has no data yet to the task's node. If that node already has a volume of the same
 /// name and there is no backup to restore, the users switch to the node's volume instead.
-fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: &Task) {
+fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
     };
@@ -140,7 +140,7 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: 
 
 /// Applies the planner's step that recovers a volume. The volume has disappeared from its node, and a task is
 /// waiting for it there.
-pub fn recover_volume(state: &mut ClusterState, at: ApplyContext, id: &str) {
+pub fn recover_volume(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     let before = state.clone();
     if let Some(record) = before.volumes.get(id) {
         recover(state, at, &VolumeGroup::for_volume(&before, record));
@@ -186,6 +186,6 @@ pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     }
 }
 
-fn ids(records: &[&VolumeRecord]) -> Vec<String> {
+fn ids(records: &[&VolumeRecord]) -> Vec<VolumeId> {
     records.iter().map(|record| record.id.clone()).collect()
 }

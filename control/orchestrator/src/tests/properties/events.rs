@@ -132,7 +132,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 }
                 spec.task.container.env = vec![format!("V={env}")];
                 let reference = |name: &str| PayloadReference {
-                    id: name.to_string(),
+                    id: name.into(),
                     name: name.to_string(),
                     revision: 0,
                     file: Some(FileTarget {
@@ -285,29 +285,29 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             spec.name = name.to_string();
             Change::CreatePayload(CreatePayload {
                 kind: PayloadKind::Secret as i32,
-                id: name.to_string(),
+                id: (*name).into(),
                 spec,
             })
         }
         Event::RemoveSecret(id) => Change::RemovePayload(RemovePayload {
             kind: PayloadKind::Secret as i32,
-            id: id.to_string(),
+            id: (*id).into(),
         }),
         Event::RemoveService(id) => Change::RemoveService(RemoveService { id: (*id).into() }),
         Event::Attach(id, node, network) => Change::CreateAttachment(CreateAttachment {
-            id: format!("a{id}"),
+            id: format!("a{id}").into(),
             node_id: (*node).into(),
             network: network.to_string(),
             ..Default::default()
         }),
         Event::Detach(id, node) => Change::UpdateAttachment(UpdateAttachment {
-            id: format!("a{id}"),
+            id: format!("a{id}").into(),
             node_id: (*node).into(),
             remove: true,
             ..Default::default()
         }),
         Event::Address(number, only) => Change::CreateFloatingIp(CreateFloatingIp {
-            id: floating_ip(*number),
+            id: floating_ip(*number).into(),
             spec: FloatingIpSpec {
                 address: format!("{}/24", floating_ip(*number)),
                 interface: String::new(),
@@ -315,10 +315,10 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             },
         }),
         Event::RemoveAddress(number) => Change::RemoveFloatingIp(RemoveFloatingIp {
-            id: floating_ip(*number),
+            id: floating_ip(*number).into(),
         }),
         Event::MoveAddress(number, node) => Change::MoveFloatingIp(MoveFloatingIp {
-            id: floating_ip(*number),
+            id: floating_ip(*number).into(),
             node_id: (*node).into(),
         }),
         Event::Report(nth, state, reporter) => {

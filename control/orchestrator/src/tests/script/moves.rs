@@ -10,7 +10,7 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
     let state = &world.state;
     match words {
         ["start", id, volume, from, to] => start(world, id, volume, from, to),
-        ["cancel", id] => Ok(Change::CancelMove(CancelMove { id: id.to_string() })),
+        ["cancel", id] => Ok(Change::CancelMove(CancelMove { id: (*id).into() })),
         ["report", id, node_id, word] => {
             let of = &state.volume_moves[*id];
             let mut status = if of.from == *node_id {
@@ -28,7 +28,7 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
             let id = id.to_string();
             let node_id = node_id.to_string();
             Ok(Change::ReportMove(ReportMove {
-                id,
+                id: id.into(),
                 node_id: node_id.into(),
                 status,
             }))
@@ -48,7 +48,7 @@ pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Res
         return Err(reason);
     }
     let moves = vec![VolumeMove {
-        id: id.to_string(),
+        id: id.into(),
         services: group.services().into_iter().map(str::to_string).collect(),
         volumes: group.volumes.iter().cloned().collect(),
         from: from.into(),

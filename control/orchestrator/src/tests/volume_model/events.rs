@@ -256,7 +256,7 @@ impl Model {
             .filter(|_| state.may_run(&node_id.as_str().into()))
         {
             let mut job = VolumeJob {
-                id: self.new_id("j"),
+                id: self.new_id("j").into(),
                 kind: kind as i32,
                 node_id: node_id.clone().into(),
                 volumes: unit.volumes.iter().cloned().collect(),
@@ -291,7 +291,7 @@ impl Model {
         for names in units.chain(copies.map(|copy| copy.volumes.clone())) {
             if let Ok(of) = failover::propose(&state, &node_id.into(), &names) {
                 let id = self.new_id("m");
-                is_started |= self.start_failover(VolumeMove { id, ..of });
+                is_started |= self.start_failover(VolumeMove { id: id.into(), ..of });
             }
         }
         is_started

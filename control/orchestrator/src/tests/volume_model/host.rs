@@ -16,7 +16,7 @@ pub type Contents = BTreeMap<String, Option<Data>>;
 pub struct Snapshot {
     pub reference: BackupRef,
     pub contents: Contents,
-    pub volume_ids: Vec<String>,
+    pub volume_ids: Vec<VolumeId>,
 }
 
 #[derive(Clone, Default)]
@@ -299,7 +299,7 @@ impl Model {
                 self.host_of(&item.peer.node_id),
             ) {
                 (Some(contents), Some(target)) if phase == MovePhase::Sending => {
-                    self.hosts[target].received.insert(item.id.clone(), contents);
+                    self.hosts[target].received.insert(item.id.to_string(), contents);
                 }
                 (Some(_), _) => status.is_ready = true,
                 (None, _) => status.error = "the data is not valid".to_string(),
@@ -308,7 +308,7 @@ impl Model {
                 let host = &mut self.hosts[host];
                 if let Some(contents) = host
                     .received
-                    .get(item.replication_id.as_ref().unwrap_or(&item.id))
+                    .get(item.replication_id.as_deref().unwrap_or(&item.id))
                     .cloned()
                 {
                     let replaced = contents
@@ -358,7 +358,7 @@ impl Model {
         let Some(contents) = self.hosts[host].read(items, &item.volumes) else {
             return;
         };
-        self.hosts[standby].received.insert(item.id.clone(), contents);
+        self.hosts[standby].received.insert(item.id.to_string(), contents);
         let status = ReplicationStatus {
             port: Some(1),
             at: self.world.now,

@@ -61,7 +61,7 @@ pub fn plan(
             let proposed = proposed
                 .filter(|_| !failover::for_volumes(state, group.node_id, &group.volumes).any(blocks_retry));
             plan.failovers.extend(proposed.map(|volume_move| VolumeMove {
-                id: new_id(),
+                id: new_id().into(),
                 ..volume_move
             }));
         }
@@ -117,7 +117,7 @@ fn next_epoch(
     let (id, epoch, key) = match lease {
         Some(lease) if is_up_to_date(lease) => return None,
         Some(VolumeLease { terms, .. }) => (terms.id.clone(), terms.epoch + 1, terms.key.clone()),
-        None => (new_id(), 1, new_id()),
+        None => (new_id().into(), 1, new_id()),
     };
     let volumes = group.volumes.clone();
     Some(VolumeLease {

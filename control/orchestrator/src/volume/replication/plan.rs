@@ -63,7 +63,7 @@ fn reconcile_group(
     plan: &mut PlanReplication,
 ) {
     let replications = group.replications(state);
-    let desired = |id: String, to: &NodeId| VolumeReplication {
+    let desired = |id: ReplicationId, to: &NodeId| VolumeReplication {
         id,
         volumes: group.volumes.clone(),
         from: group.node_id.clone(),
@@ -121,7 +121,8 @@ fn reconcile_group(
         plan.removed
             .extend(oldest.map(|replication| replication.id.clone()));
         let standby = standby_node_for(state, group, &replications, &plan.put);
-        plan.put.extend(standby.map(|node| desired(new_id(), &node.id)));
+        plan.put
+            .extend(standby.map(|node| desired(new_id().into(), &node.id)));
     }
 }
 

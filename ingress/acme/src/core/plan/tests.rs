@@ -18,7 +18,7 @@ const DAY: i64 = 24 * 3600;
 
 fn stored(id: &str, names: &str, acme: Option<&str>, from: i64) -> StoredCertificate {
     StoredCertificate {
-        id: id.to_string(),
+        id: id.into(),
         name: id.to_string(),
         title: names.to_string(),
         version: 1,
@@ -35,7 +35,7 @@ fn stored(id: &str, names: &str, acme: Option<&str>, from: i64) -> StoredCertifi
 
 fn order(id: &str, names: &str, url: &str) -> Order {
     Order {
-        id: id.to_string(),
+        id: id.into(),
         version: 1,
         spec: PayloadSpec::default(),
         names: from_title(names),

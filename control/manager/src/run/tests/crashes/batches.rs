@@ -54,7 +54,7 @@ async fn batched_commands_have_independent_results_on_all_managers() {
     };
     let create = CreatePayload {
         kind,
-        id: id.clone(),
+        id: id.clone().into(),
         spec: spec("none"),
     };
     let version = one
@@ -66,7 +66,7 @@ async fn batched_commands_have_independent_results_on_all_managers() {
     let update = |colour| {
         Change::UpdatePayload(UpdatePayload {
             kind,
-            id: id.clone(),
+            id: id.clone().into(),
             version,
             spec: spec(colour),
         })
@@ -90,7 +90,7 @@ async fn batched_commands_have_independent_results_on_all_managers() {
         running.manager.barrier().await.unwrap();
         let state = running.manager.state().borrow().clone();
         assert!(state.network_named("a").is_some() && state.network_named("b").is_some());
-        let config = &state.configs[&id];
+        let config = &state.configs[id.as_str()];
         assert_eq!(
             (config.spec.labels["colour"].as_str(), config.meta.version),
             ("red", red.index)
