@@ -1,6 +1,4 @@
-//! Exponential backoff with jitter: the delay between retries doubles up to a limit. The callers set the
-//! first and the longest delay (`agent/node/src/reconciler.rs`, `agent/node/src/member/network.rs` and
-//! `agent/node/src/member/role.rs`).
+//! Exponential backoff with jitter: the delay between retries doubles up to a limit.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is
-//! replaced as a whole and ends with a checksum. A damaged file is kept with the suffix `.damaged`, and
+//! replaced atomically and ends with a checksum. A damaged file is kept with the suffix `.damaged`, and
 //! `skep status` lists it.
 
 use std::io::{self, ErrorKind};
@@ -61,10 +61,7 @@ pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
 /// # Errors
 /// If the rename fails, the file stays where it is.
 pub fn retain_damaged(path: &Path) -> io::Result<PathBuf> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".");
-    name.push(DAMAGED_EXTENSION);
-    let retained = PathBuf::from(name);
+    let retained = path.with_added_extension(DAMAGED_EXTENSION);
     disk::rename(path, &retained)?;
     Ok(retained)
 }

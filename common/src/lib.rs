@@ -4,7 +4,8 @@
 //!   the file in an error.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
-//! - [`chain`] formats an error with its causes, and [`http`] sends requests over an open connection.
+//! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
+//! - [`chain`] formats an error with its causes.
 
 mod accept;
 pub mod backoff;

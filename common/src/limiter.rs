@@ -7,8 +7,8 @@
 //! - [`FairLimiter`] applies these rules to async tasks, which end when their permit is evicted.
 
 pub(crate) mod core;
-mod io;
+mod permits;
 
 pub use self::core::client_address::Source;
 pub use self::core::eviction::{Limits, Table};
-pub use io::limiter::{FairLimiter, FairPermit};
+pub use permits::{FairLimiter, FairPermit};

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use hickory_server::zone_handler::Catalog;
 use rustls::ServerConfig;
+use skep_common::watch_channel::publish;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -81,11 +82,7 @@ impl ExternalServer {
     pub fn update(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
         if let Some(channels) = &self.channels {
             channels.catalog.send_replace(Arc::new(catalog::build(zones)));
-            channels.addresses.send_if_modified(|old| {
-                let is_new = *old != addresses;
-                *old = addresses;
-                is_new
-            });
+            publish(&channels.addresses, addresses);
         }
     }
 
@@ -130,11 +127,12 @@ impl ListenerReconciler {
                 addresses: self.servers.keys().copied().collect(),
                 bind_errors,
             });
-            let changed = match all_bound {
-                true => desired.changed().await,
-                false => timeout(BIND_RETRY_DELAY, desired.changed())
+            let changed = if all_bound {
+                desired.changed().await
+            } else {
+                timeout(BIND_RETRY_DELAY, desired.changed())
                     .await
-                    .unwrap_or(Ok(())),
+                    .unwrap_or(Ok(()))
             };
             if changed.is_err() {
                 return;

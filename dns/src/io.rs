@@ -1,11 +1,13 @@
-//! The sockets of the DNS server. `io/udp.rs` and `io/tcp.rs` receive queries from containers, and
-//! `io/external.rs` receives queries from outside the swarm. `io/upstream.rs` forwards queries through
-//! sockets that `io/socket.rs` opens. `io/frames.rs` reads and writes the messages on a connection.
+//! The sockets of the DNS server.
+//!
+//! - `udp` and `tcp` receive queries from containers, and `external` receives queries from outside the swarm.
+//! - `upstream` forwards queries through sockets that `upstream_socket` opens.
+//! - `tcp_framing` reads and writes the messages on a connection.
 
 pub mod external;
-pub mod frames;
 pub mod send_buffer;
-pub mod socket;
 pub mod tcp;
+pub mod tcp_framing;
 pub mod udp;
 pub mod upstream;
+pub mod upstream_socket;

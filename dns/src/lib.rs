@@ -11,13 +11,13 @@
 //! - [`server`]: starts and stops the server;
 //! - [`zones`] and [`external_server`]: the data and the server for clients outside the swarm.
 //!
-//! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both read the
-//! table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of
-//! each container.
+//! The server runs one async task for UDP and one for TCP, each with a limited number of child tasks. Both
+//! read the table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the
+//! loopback interface of each container.
 //!
 //! hickory-server answers outside clients (`catalog.rs`), behind Skep's own listeners, which give each client
-//! a fair share. Queries of containers use only hickory's message format, because their names depend on the
-//! client and belong to no zone.
+//! a fair share. For containers, the server uses only hickory's message format, because the names that a
+//! container sees depend on the container and belong to no zone.
 
 mod catalog;
 pub mod core;
@@ -34,7 +34,8 @@ pub mod zones;
 
 pub use self::core::egress::Egress;
 pub use external_server::{ExternalServer, ListenStatus};
-pub use io::socket::CONTAINER_QUERY_MARK;
+pub use io::tcp_framing::round_trip_tcp;
+pub use io::upstream_socket::CONTAINER_QUERY_MARK;
 pub use metrics::{Counts, Outcome};
 pub use observer::{Observer, ResolvedName};
 pub use server::{Handle, Server, ServerError, Sockets};

@@ -1,4 +1,4 @@
-//! The interface through which the DNS server tells the data plane and `skep flows` about external names.
+//! The interface through which the DNS server reports external names to the data plane and `skep flows`.
 
 use std::error::Error;
 use std::fmt::Debug;
@@ -11,9 +11,9 @@ pub struct ResolvedName<'a> {
     pub name: &'a str,
     /// The addresses, each with its TTL in seconds.
     pub addresses: &'a [(IpAddr, u32)],
-    /// The identity of the container's service. `patterns` holds the identities of the service's egress
-    /// patterns that match the name. `patterns` is empty if the container has no such rule.
+    /// The identity of the container's service.
     pub service: u64,
+    /// The identities of the service's egress patterns that match the name. Empty if none matches.
     pub patterns: &'a [u64],
 }
 

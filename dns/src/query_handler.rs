@@ -40,7 +40,7 @@ impl Origin {
 
 /// The state that all listeners share.
 #[derive(Debug)]
-pub struct Service {
+pub struct QueryHandler {
     table: watch::Receiver<Arc<Table>>,
     upstream: Arc<Upstream>,
     observer: Option<Arc<dyn Observer>>,
@@ -57,7 +57,7 @@ pub enum Resolution {
     Pending(Box<PendingQuery>),
 }
 
-/// A query that will be forwarded upstream. It holds one of the slots for pending queries.
+/// A query that will be forwarded upstream. It holds one of the permits for pending queries.
 #[derive(Debug)]
 pub struct PendingQuery {
     request: Request,
@@ -66,7 +66,7 @@ pub struct PendingQuery {
     resolver: Option<ContainerResolver>,
     relay: Relay,
     counts: Arc<Counts>,
-    slot: FairPermit,
+    permit: FairPermit,
 }
 
 /// Passes the responses of other servers on to one client.
@@ -102,7 +102,7 @@ impl Relay {
     }
 }
 
-impl Service {
+impl QueryHandler {
     pub fn new(
         table: watch::Receiver<Arc<Table>>,
         upstream: Upstream,
@@ -156,9 +156,9 @@ impl Service {
             self.counts.add(Outcome::Cache);
             return Resolution::Reply(relay.reply(&request, &cached));
         }
-        let slot = self.upstream.admit(client);
-        if slot.is_evicted() {
-            debug!(%client, "query refused: too many questions upstream");
+        let permit = self.upstream.admit(client);
+        if permit.is_evicted() {
+            debug!(%client, "query refused: too many pending upstream queries");
             self.counts.add(Outcome::Refused);
             return Resolution::Reply(request.empty_reply(ResponseCode::ServFail));
         }
@@ -168,7 +168,7 @@ impl Service {
             resolver,
             relay,
             counts: Arc::clone(&self.counts),
-            slot,
+            permit,
         }))
     }
 }
@@ -182,7 +182,7 @@ impl PendingQuery {
                 None => self.upstream.resolve(&self.request).await,
             }
         };
-        let Some(response) = self.slot.run_until_evicted(forwarding).await else {
+        let Some(response) = self.permit.run_until_evicted(forwarding).await else {
             debug!("query evicted by a newer one");
             self.counts.add(Outcome::Refused);
             return self.request.empty_reply(ResponseCode::ServFail);

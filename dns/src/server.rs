@@ -17,20 +17,19 @@ use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
 use crate::metrics::Counts;
 use crate::observer::Observer;
-use crate::query_handler::{Origin, Service};
+use crate::query_handler::{Origin, QueryHandler};
 use crate::table::Table;
 
 /// How long queries in flight may take to finish when the server stops.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// A socket of the server could not be bound.
 #[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    #[error("bind DNS to {address} over {transport}: {source}")]
-    Bind {
-        address: SocketAddr,
-        transport: &'static str,
-        source: io::Error,
-    },
+#[error("bind DNS to {address} over {transport}: {source}")]
+pub struct ServerError {
+    address: SocketAddr,
+    transport: &'static str,
+    source: io::Error,
 }
 
 /// A running server. Dropping it stops it at once; [`Server::stop`] lets it finish.
@@ -58,12 +57,9 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let sockets = Sockets::bind(bind)?;
         let local_addr = sockets.local_addr;
+        let upstream = Upstream::new(upstreams, local_addr);
         let handle = Handle {
-            service: Arc::new(Service::new(
-                table,
-                Upstream::new(upstreams, local_addr),
-                observer,
-            )),
+            handler: Arc::new(QueryHandler::new(table, upstream, observer)),
             connections: FairLimiter::new(tcp::CONNECTION_LIMITS),
             stop: CancellationToken::new(),
         };
@@ -87,7 +83,7 @@ impl Server {
 
     /// Returns the query counters.
     pub fn counts(&self) -> Arc<Counts> {
-        Arc::clone(&self.handle.service.counts)
+        Arc::clone(&self.handle.handler.counts)
     }
 
     /// Stops accepting queries, waits up to a second for those in flight, and shuts down.
@@ -107,7 +103,7 @@ impl Server {
 /// A handle for serving additional sockets with the table, the cache and the limits of a running [`Server`].
 #[derive(Clone, Debug)]
 pub struct Handle {
-    service: Arc<Service>,
+    handler: Arc<QueryHandler>,
     connections: FairLimiter,
     stop: CancellationToken,
 }
@@ -124,13 +120,13 @@ impl Handle {
         let mut listeners = JoinSet::new();
         listeners.spawn(udp::serve(
             sockets.udp,
-            Arc::clone(&self.service),
+            Arc::clone(&self.handler),
             origin.clone(),
             self.stop.clone(),
         ));
         listeners.spawn(tcp::serve(
             sockets.tcp,
-            self.service,
+            self.handler,
             self.connections,
             origin,
             self.stop,
@@ -153,13 +149,13 @@ impl Sockets {
     /// # Errors
     /// Fails if the address does not exist or the port is taken.
     pub fn bind(address: SocketAddr) -> Result<Self, ServerError> {
-        let udp = bind_udp(address).map_err(|source| ServerError::Bind {
+        let udp = bind_udp(address).map_err(|source| ServerError {
             address,
             transport: "UDP",
             source,
         })?;
         let local_addr = udp.local_addr().unwrap_or(address);
-        let tcp = bind_tcp(local_addr).map_err(|source| ServerError::Bind {
+        let tcp = bind_tcp(local_addr).map_err(|source| ServerError {
             address: local_addr,
             transport: "TCP",
             source,

@@ -4,7 +4,7 @@
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.
 //! - [`firewall`]: closed ports, `DOCKER-USER`, mixed variants of iptables.
-//! - [`open_ports`]: the commands that open ports.
+//! - [`firewall_remedy`]: the commands that open ports.
 //! - [`firewall_verdict`]: whether a firewall lets a packet pass.
 //! - [`iptables`], [`nft`]: parse a firewall's rules.
 //! - [`agent_report`]: the data from the running agent.
@@ -13,9 +13,9 @@
 pub(crate) mod agent_report;
 pub mod engine;
 pub(crate) mod firewall;
+pub(crate) mod firewall_remedy;
 pub(crate) mod firewall_verdict;
 pub(crate) mod host;
 pub(crate) mod iptables;
 pub(crate) mod nft;
-pub(crate) mod open_ports;
 pub mod report;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::json;
 use skep_client::output::Format;
-use skep_docker::engine::{Engine, EngineInfo};
+use skep_docker::engine::Engine;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
 use skep_host::io::system;
@@ -64,10 +64,12 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         Format::Table if found.is_empty() => {}
         Format::Table => say!("{}", report::render(&found).trim_end_matches('\n')),
     }
-    match (report::summary(&found), options.output) {
-        (outcome, _) if has_errors => bail!(outcome),
-        (outcome, Format::Table) => say!("{outcome}"),
-        (_, Format::Json) => {}
+    let summary = report::summary(&found);
+    if has_errors {
+        bail!(summary);
+    }
+    if matches!(options.output, Format::Table) {
+        say!("{summary}");
     }
     Ok(())
 }
@@ -79,27 +81,25 @@ async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
         with_progress("the Docker Engine", engine.info())
     );
     let (agent_report, mut found) = agent_report?;
-    found.extend(match &info {
-        Ok(info) => engine::check(info, options.pre),
-        Err(error) => vec![engine::unresponsive(
-            &chain(error),
-            &io::engine::unit_status(engine.socket()).await?,
-        )],
-    });
-    if info.is_ok() {
-        found.extend(engine::check_socket(
-            &io::engine::listen_config().await?,
-            agent_report.member.is_none(),
-        ));
+    let member = agent_report.member.as_ref();
+    match &info {
+        Ok(info) => {
+            found.extend(engine::check(info, options.pre));
+            let listening = io::engine::listen_config().await?;
+            found.extend(engine::check_socket(&listening, member.is_none()));
+        }
+        Err(error) => {
+            let unit = io::engine::unit_status(engine.socket()).await?;
+            found.push(engine::unresponsive(&chain(error), &unit));
+        }
     }
-    let info = info.ok();
-    let data_root = info.as_ref().map(|info| info.data_root.as_path());
+    let data_root = info.as_ref().ok().map(|info| info.data_root.as_path());
     let (host, rules) = tokio::join!(
         with_progress(
             "kernel and disks",
-            io::host::gather(&options.state_dir, data_root, &agent_report)
+            io::host::gather(&options.state_dir, data_root, member)
         ),
-        with_progress("the firewall", firewall_facts(&agent_report, info.as_ref()))
+        with_progress("the firewall", firewall_facts(member, info.is_ok()))
     );
     found.extend(host::check(&host?));
     found.extend(firewall::check(&rules?));
@@ -107,7 +107,8 @@ async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
     Ok(found)
 }
 
-/// Fetches the agent's report. Skips that before installation, when no agent is expected to run.
+/// Fetches the agent's report, or returns a finding if the agent does not respond. Before installation, no
+/// agent is expected to run, so the report is empty.
 async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport, Vec<Finding>)> {
     if is_pre_install {
         return Ok((AgentReport::default(), Vec::new()));
@@ -116,20 +117,14 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
         Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
         Err(error) => {
             let text = format!("the agent does not respond, so this node's tasks are not managed: {error:#}");
-            let finding = Finding::error(
-                "agent",
-                text,
-                "systemctl restart skep; the reason is in journalctl -u skep",
-            );
+            let remedy = "systemctl restart skep; the reason is in journalctl -u skep";
+            let finding = Finding::error("agent", text, remedy);
             Ok((AgentReport::default(), vec![finding]))
         }
     }
 }
 
-async fn firewall_facts(
-    agent_report: &AgentReport,
-    info: Option<&EngineInfo>,
-) -> anyhow::Result<firewall::Facts> {
+async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyhow::Result<firewall::Facts> {
     let saved = skep_host::io::firewall::iptables_save().await;
     let ruleset = skep_host::io::firewall::ruleset().await;
     let errors = [saved.as_ref().err(), ruleset.as_ref().err()];
@@ -141,26 +136,19 @@ async fn firewall_facts(
             .collect(),
         saved: saved.unwrap_or_default(),
         ruleset: ruleset.unwrap_or_default(),
-        uplink: uplink(agent_report).await?,
-        ports: required_ports(agent_report.member.as_ref()),
-        peers: agent_report
-            .member
-            .as_ref()
-            .map(|member| member.peers.clone())
-            .unwrap_or_default(),
-        docker_runs: info.is_some(),
-        is_member: agent_report.member.is_some(),
-        has_allow_lists: agent_report
-            .member
-            .as_ref()
-            .is_some_and(|member| member.is_limited),
+        uplink: uplink(member).await?,
+        ports: required_ports(member),
+        peers: member.map(|member| member.peers.clone()).unwrap_or_default(),
+        docker_runs,
+        is_member: member.is_some(),
+        has_allow_lists: member.is_some_and(|member| member.is_limited),
     })
 }
 
 /// Returns the interface that has this node's address. Outside a swarm, returns the interface of the default
 /// route.
-async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
-    let address = match &agent_report.member {
+async fn uplink(member: Option<&MemberInfo>) -> anyhow::Result<String> {
+    let address = match member {
         Some(member) => member.address,
         // A documentation address (TEST-NET-1), only for the route lookup. Nothing is sent.
         None => match system::source_address_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
@@ -169,10 +157,8 @@ async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
         },
     };
     let snapshot = Links::open()?.snapshot().await?;
-    Ok(snapshot
-        .by_address(address)
-        .map(|link| link.name.clone())
-        .unwrap_or_default())
+    let link = snapshot.by_address(address);
+    Ok(link.map(|link| link.name.clone()).unwrap_or_default())
 }
 
 /// Returns the ports that must be open. A host that is not in a swarm is treated as a future manager.
@@ -198,7 +184,7 @@ async fn with_progress<T>(what: &str, work: impl Future<Output = T>) -> T {
     match timeout(PROGRESS_DELAY, &mut work).await {
         Ok(done) => done,
         Err(_) => {
-            say_error!("still looking at {what}");
+            say_error!("still checking {what}");
             work.await
         }
     }

@@ -1,4 +1,5 @@
-//! Pure functions about the host: its addresses, disk space, cgroups and firewall rules.
+//! Pure functions about the host: its addresses, disk space, cgroups and firewall rules. Also encodes
+//! metrics for Prometheus.
 
 pub mod address;
 pub mod cgroup;

@@ -27,18 +27,14 @@ pub struct LogOptions {
 
 /// Rejects a misspelled level. `EnvFilter` would take it for a target name, and log nothing.
 fn log_filter(text: &str) -> Result<String, String> {
-    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
-    match text
-        .split(',')
-        .find(|part| !part.contains(['=', '[']) && !is_level(part))
-    {
-        Some(part) => Err(format!(
+    let is_misspelled = |part: &&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();
+    if let Some(part) = text.split(',').find(is_misspelled) {
+        return Err(format!(
             "{part} is no level: use error, warn, info, debug or trace"
-        )),
-        None => EnvFilter::try_new(text)
-            .map(|_| text.to_string())
-            .map_err(|error| error.to_string()),
+        ));
     }
+    EnvFilter::try_new(text).map_err(|error| error.to_string())?;
+    Ok(text.to_string())
 }
 
 /// Logs to standard error from now on.

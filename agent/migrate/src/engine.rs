@@ -1,23 +1,28 @@
-//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs`
-//! implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements
-//! `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several
-//! hosts. The module `core` parses and translates the old swarm.
+//! `skep migrate`: defines the subcommands, and implements `plan` and `status`.
+//!
+//! - `engine/single_host.rs` and `engine/single_host_undo.rs` implement `run` and `undo` for one host.
+//! - `engine/multi_host.rs` implements the commands for several hosts.
+//! - `engine/disaster_recovery.rs` implements `leave`, `rescue` and `release`.
 
+mod agent_api;
+mod disaster_recovery;
+mod docker_daemon;
 mod downtime;
 mod drain;
 mod encrypted_state;
 mod engine_api;
-mod in_place;
+mod host_firewall;
 mod inventory;
 mod multi_host;
-mod progress;
+mod options;
 mod prune_holds;
-mod rescue;
 mod retry;
 mod reverse_sync;
-mod shared_steps;
+mod single_host;
+mod single_host_undo;
+mod status_report;
 mod swarm_dir_backup;
-mod undo;
+mod swarm_reader;
 mod verify;
 
 use std::path::PathBuf;
@@ -28,8 +33,11 @@ use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_model::restore::AddressOptions;
 
+use self::docker_daemon::{docker_swarm_dir, is_in_docker_swarm};
 use self::multi_host::{MigrationRecord, SshOptions};
-use self::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
+use self::options::{ConsentOptions, SourceOptions, UndoOptions};
+use self::swarm_reader::SwarmReader;
+use crate::core::plan_output;
 use crate::core::translate::node_named;
 
 #[derive(Debug, clap::Subcommand)]
@@ -42,14 +50,14 @@ pub enum MigrateCommand {
         #[command(flatten)]
         source: SourceOptions,
         #[command(flatten)]
-        reach: SshOptions,
+        ssh: SshOptions,
     },
     /// Migrate this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
     Run {
         /// Migrate this host next, then stop [default: migrate all hosts]
         host: Option<String>,
         #[command(flatten)]
-        reach: SshOptions,
+        ssh: SshOptions,
         #[command(flatten)]
         source: SourceOptions,
         #[command(flatten)]
@@ -63,7 +71,7 @@ pub enum MigrateCommand {
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
         #[command(flatten)]
-        reach: SshOptions,
+        ssh: SshOptions,
     },
     /// Serve the requests of a `skep migrate` that runs on another host
     #[command(hide = true)]
@@ -71,9 +79,9 @@ pub enum MigrateCommand {
     /// Go back to Docker Swarm, keeping the changes made since `skep migrate run`
     Undo {
         #[command(flatten)]
-        options: undo::Options,
+        options: UndoOptions,
         #[command(flatten)]
-        reach: SshOptions,
+        ssh: SshOptions,
     },
     /// Create a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
@@ -119,10 +127,10 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
         ensure_no_foreign_migration().await?;
     }
     match command {
-        MigrateCommand::Plan { dir, source, reach } => plan(dir, source, reach).await,
+        MigrateCommand::Plan { dir, source, ssh } => plan(dir, source, ssh).await,
         MigrateCommand::Run {
             host,
-            reach,
+            ssh,
             source,
             consent,
             addresses,
@@ -133,7 +141,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             let addresses = AddressOptions::from(addresses);
             if !multi_host::is_multi_host(&swarm_dir, &mut reader)? {
                 ensure!(host.is_none(), "this swarm has only one host: leave its name out");
-                return in_place::run(reader, consent, addresses).await;
+                return single_host::run(reader, consent, addresses).await;
             }
             ensure!(
                 [addresses.listen, addresses.advertise, addresses.data_path]
@@ -141,15 +149,15 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
                     .is_empty(),
                 "the hosts keep the addresses that they have in Docker Swarm: leave the options for addresses out"
             );
-            multi_host::run(swarm_dir, reader, reach, consent, host).await
+            multi_host::run(swarm_dir, reader, ssh, consent, host).await
         }
-        MigrateCommand::Status { key_file, reach } => status(key_file, reach).await,
+        MigrateCommand::Status { key_file, ssh } => status(key_file, ssh).await,
         MigrateCommand::Serve => multi_host::serve::run().await,
-        MigrateCommand::Undo { options, reach } => {
+        MigrateCommand::Undo { options, ssh } => {
             let swarm_dir = docker_swarm_dir().await;
             match MigrationRecord::path(&swarm_dir).exists() {
-                true => multi_host::undo(swarm_dir, reach, options).await,
-                false => undo::run(options).await,
+                true => multi_host::undo(swarm_dir, ssh, options).await,
+                false => single_host_undo::run(options).await,
             }
         }
         MigrateCommand::Rescue {
@@ -158,9 +166,9 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             source,
             consent,
             addresses,
-        } => rescue::run(dir, node, source, consent, addresses).await,
-        MigrateCommand::Leave { yes } => rescue::leave(yes).await,
-        MigrateCommand::Release { yes } => rescue::release(yes).await,
+        } => disaster_recovery::rescue(dir, node, source, consent, addresses).await,
+        MigrateCommand::Leave { yes } => disaster_recovery::leave(yes).await,
+        MigrateCommand::Release { yes } => disaster_recovery::release(yes).await,
     }
 }
 
@@ -193,7 +201,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
         hostname()?
     };
     let translated = reader.translate(&old, node_named(&old, &name))?;
-    say!("{}\n", reader.plan(&old, &translated));
+    say!("{}\n", plan_output::render(&old, &translated));
     if is_local && old.nodes.len() == 1 {
         match downtime::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
@@ -216,30 +224,26 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
 async fn status(key_file: Option<PathBuf>, ssh: SshOptions) -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
     if MigrationRecord::path(&swarm_dir).exists() {
-        return multi_host::status(
-            swarm_dir,
-            SwarmReader::new(SourceOptions::newest(key_file)).await?,
-            ssh,
-        )
-        .await;
+        let reader = SwarmReader::new(SourceOptions::newest(key_file)).await?;
+        return multi_host::status(swarm_dir, reader, ssh).await;
     }
     if encrypted_state::SealedState::beside(&swarm_dir).exists() {
-        say!("{}.", in_place::UNDO_INCOMPLETE);
+        say!("{}.", single_host::UNDO_INCOMPLETE);
         return Ok(());
     }
-    if shared_steps::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
-        say!("{}.", in_place::MIGRATION_INCOMPLETE);
+    if is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
+        say!("{}.", single_host::MIGRATION_INCOMPLETE);
         return Ok(());
     }
-    if shared_steps::is_in_docker_swarm(&swarm_dir) {
+    if is_in_docker_swarm(&swarm_dir) {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }
-    if in_place::is_migration_incomplete(&swarm_dir).await {
-        say!("{}.", in_place::MIGRATION_INCOMPLETE);
+    if single_host::is_migration_incomplete(&swarm_dir).await {
+        say!("{}.", single_host::MIGRATION_INCOMPLETE);
         return Ok(());
     }
-    progress::show().await?;
-    in_place::print_undo_hint(&swarm_dir);
+    status_report::show().await?;
+    single_host::print_undo_hint(&swarm_dir);
     Ok(())
 }

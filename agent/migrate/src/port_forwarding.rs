@@ -50,7 +50,7 @@ pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<S
             Ok(reply) => return reply.map_err(|reason| anyhow!(reason)),
             Err(_) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
             Err(error) => {
-                return Err(error.context("this host cannot pass ports on: is skep.service running?"));
+                return Err(error.context("this host cannot forward ports: is skep.service running?"));
             }
         }
     }

@@ -230,7 +230,9 @@ impl Tester<'_> {
         }));
         let is_first = self.setup.report.borrow().unreachable.is_none();
         let is_tested = !is_first || self.checker.is_complete() || now >= FIRST_ROUND_TIMEOUT;
-        if self.reported.as_ref() == Some(&faults) && is_first != is_tested {
+        // The end of the first round is reported even if the faults have not changed.
+        let has_first_round_ended = is_first && is_tested;
+        if self.reported.as_ref() == Some(&faults) && !has_first_round_ended {
             return;
         }
         let self_index = self.setup.self_index;

@@ -32,18 +32,22 @@
 //! - [`iptables_rules`]: Skep's rules in the iptables chains of other programs.
 //! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from
 //!   Docker Swarm.
-//! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's
+//! - [`nft_events`]: detects that another program removed the node's table, or rules that accept Skep's
 //!   packets.
-//! - [`container_rules`]: the nftables rules in a container's own namespace.
-//! - [`sample_rules`]: scripts with every kind of rule, to check that `nft` accepts them.
-//! - [`tool_errors`]: shortens the errors of `nft` and `iptables` to one line.
+//! - [`dns_rate_limit`]: the firewall table that limits queries to the swarm's DNS zones.
+//! - [`container_dns_redirect`], [`container_notrack`]: the nftables rules in a container's own namespace.
+//! - [`nft_samples`]: scripts with every kind of rule, to check that `nft` accepts them.
+//! - [`firewall_errors`]: shortens the errors of `nft` and `iptables` to one line.
+//! - [`resolv_conf`], [`proc_net_tcp`]: a container's `/etc/resolv.conf`, and its open sockets.
+//! - [`address_set`], [`hash`], [`nft_syntax`]: helpers of the other modules.
 
 pub mod address_set;
 pub(crate) mod allow_lists;
 pub(crate) mod bridges;
 pub mod connectivity;
 pub mod constants;
-pub(crate) mod container_rules;
+pub(crate) mod container_dns_redirect;
+pub(crate) mod container_notrack;
 pub(crate) mod datapath_tables;
 pub(crate) mod deny_list;
 pub(crate) mod dns_rate_limit;
@@ -51,6 +55,7 @@ pub mod dns_records;
 pub(crate) mod dns_zones;
 pub mod driver_records;
 pub(crate) mod firewall;
+pub(crate) mod firewall_errors;
 pub(crate) mod floating_ips;
 pub(crate) mod flow_summary;
 pub(crate) mod flow_table_warning;
@@ -59,6 +64,9 @@ pub mod host_ports;
 pub(crate) mod ingress_ipv6;
 pub(crate) mod iptables_rules;
 pub mod links;
+pub(crate) mod nft_events;
+pub(crate) mod nft_samples;
+pub(crate) mod nft_syntax;
 pub mod peer_addresses;
 pub(crate) mod policy;
 pub mod port_forwarding;
@@ -68,9 +76,6 @@ pub mod proc_net_tcp;
 pub mod published_ports;
 pub mod resolv_conf;
 pub(crate) mod router_containers;
-pub(crate) mod rule_loss;
-pub(crate) mod sample_rules;
 pub(crate) mod source_ports;
-pub(crate) mod tool_errors;
 pub mod tunnel;
 pub(crate) mod uplinks;

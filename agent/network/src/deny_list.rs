@@ -29,7 +29,7 @@ pub struct DenyListWriter {
 }
 
 impl DenyListWriter {
-    /// Updates the eBPF maps. This call blocks. After an error, the next call compares the whole list with
+    /// Updates the eBPF maps. This call blocks. After an error, the next call compares the entire list with
     /// the maps.
     pub fn sync_maps(&mut self, datapath: &mut Datapath, rules: &DenyRules) -> Result<(), DatapathError> {
         if self.maps.as_ref() == Some(rules) {
@@ -86,7 +86,7 @@ impl DenyListWriter {
 }
 
 /// Changes the kernel's table to `desired`. After an error, `installed` is `None`, and the next call replaces
-/// the whole table.
+/// the entire table.
 async fn sync_table(installed: &mut Option<InstalledTable>, desired: &DenyTable) -> Result<(), ToolError> {
     let previous = installed.take();
     if desired.is_empty() {

@@ -1,10 +1,11 @@
-//! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the
-//! container's MTU, and handles `docker run -p` (with `io/host_ports.rs`). `core/driver_records.rs` decides
-//! whether an address is accepted.
+//! Docker's network driver, which connects containers to overlay networks. This file has the driver's state,
+//! and the methods through which the agent reads and changes that state. `driver/socket.rs` receives Docker's
+//! calls, and `driver/handlers.rs` handles them.
 //!
-//! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and
-//! never waits for a manager. It changes the driver's records and the node's links. The data plane learns of
-//! these changes from [`Driver::locals`].
+//! The data plane learns of new and removed endpoints from [`Driver::connected_endpoints`].
+
+mod handlers;
+pub(crate) mod socket;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,9 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use skep_common::FileError;
 use skep_common::watch_channel::publish;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP};
@@ -24,27 +22,22 @@ use skep_model::NetworkId;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::core::constants::{MIN_MTU_V6, RESOLVER};
-use crate::core::datapath_tables;
-use crate::core::driver_records::{
-    Bridges, ConnectedEndpoint, DriverRecords, JoinPlan, JoinRecord, RequestError,
-};
+use crate::core::driver_records::{Bridges, ConnectedEndpoint, DriverRecords, JoinRecord, RequestError};
 use crate::core::host_ports::PortRecord;
-use crate::core::links::{Snapshot, network_mtu};
-use crate::core::published_ports::published_ports;
+use crate::core::links::Snapshot;
+use crate::io::container_sockets;
 use crate::io::driver_records_file::RecordsFile;
-use crate::io::host_ports::{HostPorts, PortError, PortRequest};
+use crate::io::host_ports::{HostPorts, PortError};
 use crate::io::links::{LinkError, Links};
 use crate::io::port_proxy::{Aliases, Proxy};
-use crate::io::{container_sockets, sysctl};
-use crate::{DesiredNetworkState, container_dns, default_routes, tunnel};
+use crate::{DesiredNetworkState, container_dns, tunnel};
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just
 /// after the driver.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The max time that a network namespace exists after its container has exited. If the namespace still exists
-/// after this time, the container is still running.
+/// Docker removes a container's network namespace within this time after the container exits. If the
+/// namespace still exists after this time, the container is still running.
 const NAMESPACE_TEARDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -144,17 +137,9 @@ impl Driver {
         let mut records = file.load();
         for endpoint in records.endpoints.values_mut() {
             // Discards a `Join` call from Docker that an earlier agent process did not finish.
-            if endpoint
-                .joined
-                .as_ref()
-                .is_some_and(|joined| joined.ifindex.is_none())
-            {
-                endpoint.joined = None;
-            }
+            endpoint.joined.take_if(|joined| joined.ifindex.is_none());
         }
-        let (locals, _) = watch::channel(Arc::default());
-        let (local_networks, _) = watch::channel(Arc::new(records.local_network_ids()));
-        let (plane, _) = watch::channel(None);
+        let local_networks = watch::Sender::new(Arc::new(records.local_network_ids()));
         let aliases = watch::Sender::default();
         let state = Mutex::new(State {
             records,
@@ -162,15 +147,14 @@ impl Driver {
             ports: HostPorts::new(Proxy::new(aliases.subscribe())),
             previous_ports: BTreeMap::new(),
         });
-        let links = Links::open()?;
         let shared = Shared {
             state,
-            links,
-            locals,
+            links: Links::open()?,
+            locals: watch::Sender::default(),
             local_networks,
             aliases,
-            data_plane: plane,
-            startup_error: watch::Sender::new(None),
+            data_plane: watch::Sender::default(),
+            startup_error: watch::Sender::default(),
         };
         let driver = Self {
             shared: Arc::new(shared),
@@ -296,49 +280,6 @@ impl Driver {
         Ok(result?)
     }
 
-    /// Handles one call from dockerd.
-    ///
-    /// # Errors
-    /// When the call fails. Dockerd shows the error to its user.
-    pub async fn handle_call(&self, operation: &str, body: &[u8]) -> Result<Value, DriverError> {
-        let done = |()| json!({});
-        match operation {
-            "Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
-            "NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "local" })),
-            "NetworkDriver.CreateNetwork" => self
-                .register_network(&parse_body(operation, body)?)
-                .await
-                .map(done),
-            "NetworkDriver.DeleteNetwork" => {
-                self.unregister_network(
-                    &parse_body::<driver_protocol::NetworkRef>(operation, body)?.network_id,
-                )
-                .await;
-                Ok(json!({}))
-            }
-            "NetworkDriver.CreateEndpoint" => self.create_endpoint(&parse_body(operation, body)?).await,
-            "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(&parse_body(operation, body)?).await,
-            "NetworkDriver.EndpointOperInfo" => Ok(json!({ "Value": {} })),
-            "NetworkDriver.Join" => self.join(&parse_body(operation, body)?).await,
-            "NetworkDriver.Leave" => {
-                let request: driver_protocol::EndpointRef = parse_body(operation, body)?;
-                self.disconnect_endpoint(&request.endpoint_id).await.map(done)
-            }
-            "NetworkDriver.ProgramExternalConnectivity" => {
-                self.program_ports(&parse_body(operation, body)?).await
-            }
-            "NetworkDriver.RevokeExternalConnectivity" => {
-                self.revoke_ports(&parse_body(operation, body)?).await
-            }
-            // These calls matter only to drivers of global scope, so they get an empty response.
-            "NetworkDriver.DiscoverNew"
-            | "NetworkDriver.DiscoverDelete"
-            | "NetworkDriver.AllocateNetwork"
-            | "NetworkDriver.FreeNetwork" => Ok(json!({})),
-            other => Err(DriverError::UnknownCall(other.to_string())),
-        }
-    }
-
     /// Records an Engine network that is new, or that is missing from the records.
     ///
     /// # Errors
@@ -389,51 +330,6 @@ impl Driver {
         self.publish(&state);
     }
 
-    async fn create_endpoint(&self, request: &driver_protocol::CreateEndpoint) -> Result<Value, DriverError> {
-        let plane = self.wait_for_data_plane().await?;
-        let assignments = plane.desired.borrow().assignments.clone();
-        let mut state = self.shared.state.lock().await;
-        let created = state.records.create_endpoint(&assignments, request)?;
-        state.save()?;
-        drop(state);
-        Ok(to_value(&created))
-    }
-
-    async fn delete_endpoint(&self, request: &driver_protocol::EndpointRef) -> Result<Value, DriverError> {
-        let mut state = self.shared.state.lock().await;
-        if let Some(name) = state.records.delete_endpoint(&request.endpoint_id) {
-            self.shared.links.remove(&name).await?;
-        }
-        state.save_after_removal();
-        self.publish(&state);
-        Ok(json!({}))
-    }
-
-    /// Connects a container to a network. Docker starts the container's process after this call, so the
-    /// network must work by then.
-    async fn join(&self, request: &driver_protocol::Join) -> Result<Value, DriverError> {
-        let plane = self.wait_for_data_plane().await?;
-        let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
-        let connect = async {
-            self.connect_endpoint(&plane, &request.endpoint_id, &plan).await?;
-            // Older Engines create the namespace only after this call.
-            if !plan.is_first || !container_sockets::exists(Path::new(&request.sandbox_key)) {
-                return Ok(());
-            }
-            let ready = timeout(DATA_PLANE_TIMEOUT, self.wait_for_resolver(plan.address)).await;
-            ready.map_err(|_| DriverError::NotApplied("its DNS did not start in time".to_string()))?
-        };
-        if let Err(error) = connect.await {
-            self.disconnect_endpoint(&request.endpoint_id).await?;
-            return Err(error);
-        }
-        if plan.has_route_placeholder {
-            let routes = default_routes::add(self.connected_endpoints(), request.endpoint_id.clone());
-            tokio::spawn(routes);
-        }
-        Ok(to_value(&plan.response))
-    }
-
     /// Waits until the container with this address resolves the swarm's names at 127.0.0.11.
     ///
     /// # Errors
@@ -449,61 +345,12 @@ impl Driver {
                 Some(container_dns::Status::Failed(error)) => return Err(DriverError::NotApplied(error)),
                 Some(container_dns::Status::Starting) | None => {}
             }
-            if statuses.changed().await.is_err() {
-                return Err(DriverError::NotApplied(
-                    "the network of this node has stopped".to_string(),
-                ));
-            }
+            statuses.changed().await.map_err(|_| network_stopped())?;
         }
     }
 
-    async fn connect_endpoint(
-        &self,
-        plane: &DataPlaneHandle,
-        endpoint_id: &str,
-        plan: &JoinPlan,
-    ) -> Result<(), DriverError> {
-        let assignments = plane.desired.borrow().assignments.clone();
-        let networks = datapath_tables::networks(&assignments);
-        let mut mtu = *plane.mtu.borrow();
-        if let Some(network) = networks.get(&plan.network_id) {
-            mtu = datapath_tables::container_mtu(network, mtu);
-            if network.encrypted {
-                wait_for_tunnel(plane).await?;
-            }
-        }
-        let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The MTU is raised to 1280, because the kernel disables IPv6 below that. If the path's MTU is
-        // smaller, the outer packets are fragmented.
-        let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
-        let ifindex = self
-            .shared
-            .links
-            .create_endpoint_veth(&plan.host_name, &plan.container_name, plan.address, mtu)
-            .await?;
-        let mut state = self.shared.state.lock().await;
-        state.records.set_ifindex(endpoint_id, ifindex);
-        state.save()?;
-        self.publish(&state);
-        drop(state);
-        apply(plane).await
-    }
-
-    async fn disconnect_endpoint(&self, endpoint_id: &str) -> Result<(), DriverError> {
-        let mut state = self.shared.state.lock().await;
-        let joined = state.records.leave(endpoint_id);
-        state.save_after_removal();
-        self.publish(&state);
-        if let Some(joined) = joined {
-            let removed = self.shared.links.remove(&joined.host_name).await;
-            self.restore_docker_dns(joined);
-            removed?;
-        }
-        Ok(())
-    }
-
-    /// Sends a container's DNS queries to Docker's resolver again, if the container has left all our networks
-    /// but keeps running.
+    /// Sends a container's DNS queries to Docker's resolver again, if the container has left all overlays but
+    /// keeps running.
     fn restore_docker_dns(&self, joined: JoinRecord) {
         let driver = self.clone();
         let namespace = PathBuf::from(&joined.sandbox_key);
@@ -521,70 +368,6 @@ impl Driver {
                 );
             }
         });
-    }
-
-    /// Handles `docker run -p` on an overlay: forwards ports of this node to the container.
-    async fn program_ports(
-        &self,
-        request: &driver_protocol::ProgramConnectivity,
-    ) -> Result<Value, DriverError> {
-        let bindings = request.port_map().map_err(|source| DriverError::Body {
-            operation: "port map".to_string(),
-            source,
-        })?;
-        if bindings.is_empty() {
-            return Ok(json!({}));
-        }
-        let plane = self.wait_for_data_plane().await?;
-        let mesh = published_ports(&plane.desired.borrow().assignments);
-        let snapshot = self.shared.links.snapshot().await?;
-        let mut guard = self.shared.state.lock().await;
-        let state = &mut *guard;
-        let unknown = || RequestError::UnknownEndpoint(request.endpoint_id.clone());
-        let endpoint = state
-            .records
-            .endpoints
-            .get_mut(&request.endpoint_id)
-            .ok_or_else(unknown)?;
-        let joined = endpoint.joined.as_ref().ok_or_else(unknown)?;
-        // Lets connections to 127.0.0.1 reach the container. This is safe, because the firewall blocks
-        // packets from the container to the node's loopback.
-        sysctl::route_localnet(&joined.host_name, true)?;
-        // Docker may repeat this call. A repeated call reserves nothing, because the bindings of a running
-        // container never change.
-        if endpoint.ports.is_empty() {
-            let previous = state.previous_ports.get(&joined.sandbox_key);
-            let port_request = PortRequest {
-                container: endpoint.address,
-                bindings: &bindings,
-                previous: previous.map_or(&[], Vec::as_slice),
-                mesh: &mesh,
-                snapshot: &snapshot,
-            };
-            endpoint.ports = state.ports.reserve(&port_request).await?;
-        }
-        state.save()?;
-        self.publish(state);
-        drop(guard);
-        apply(&plane).await?;
-        Ok(json!({}))
-    }
-
-    async fn revoke_ports(&self, request: &driver_protocol::EndpointRef) -> Result<Value, DriverError> {
-        let mut state = self.shared.state.lock().await;
-        if let Some(endpoint) = state.records.endpoints.get_mut(&request.endpoint_id) {
-            let ports = std::mem::take(&mut endpoint.ports);
-            let previous = endpoint
-                .joined
-                .as_ref()
-                .map(|joined| (joined.sandbox_key.clone(), ports));
-            state
-                .previous_ports
-                .extend(previous.filter(|(_, ports)| !ports.is_empty()));
-            state.save_after_removal();
-            self.publish(&state);
-        }
-        Ok(json!({}))
     }
 
     async fn wait_for_data_plane(&self) -> Result<DataPlaneHandle, DriverError> {
@@ -609,39 +392,17 @@ impl Driver {
     }
 }
 
-/// Waits until the WireGuard tunnel is up. A container on an encrypted network must not start before its node
-/// can encrypt.
-async fn wait_for_tunnel(plane: &DataPlaneHandle) -> Result<(), DriverError> {
-    let mut tunnel = plane.tunnel.clone();
-    let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());
-    match timeout(DATA_PLANE_TIMEOUT, settled).await {
-        Ok(Ok(tunnel)) if tunnel.up => Ok(()),
-        Ok(Ok(tunnel)) => Err(DriverError::NotApplied(
-            tunnel.problem.clone().unwrap_or_default(),
-        )),
-        _ => Err(DriverError::NotApplied(
-            "its network is encrypted, and this node's WireGuard does not come up".to_string(),
-        )),
-    }
-}
-
+/// Requests an update from the network reconciler, and waits for its result.
 async fn apply(plane: &DataPlaneHandle) -> Result<(), DriverError> {
-    let stopped = || DriverError::NotApplied("the network of this node has stopped".to_string());
     let (reply, response) = oneshot::channel();
-    plane.apply.send(reply).await.map_err(|_| stopped())?;
+    plane.apply.send(reply).await.map_err(|_| network_stopped())?;
     let result = timeout(DATA_PLANE_TIMEOUT, response).await;
     let result = result.map_err(|_| DriverError::NotApplied("it did not respond in time".to_string()))?;
-    result.map_err(|_| stopped())?.map_err(DriverError::NotApplied)
+    result
+        .map_err(|_| network_stopped())?
+        .map_err(DriverError::NotApplied)
 }
 
-fn parse_body<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverError> {
-    serde_json::from_slice(body).map_err(|source| DriverError::Body {
-        operation: operation.to_string(),
-        source,
-    })
-}
-
-/// Converts a response to JSON. This always succeeds, because the responses have only string keys.
-fn to_value(response: &impl Serialize) -> Value {
-    serde_json::to_value(response).unwrap_or_else(|error| json!({ "Err": error.to_string() }))
+fn network_stopped() -> DriverError {
+    DriverError::NotApplied("the network of this node has stopped".to_string())
 }

@@ -32,11 +32,8 @@ impl EgressIpv6 {
         }
         let external = locals.values().filter(|local| !local.internal);
         let endpoints = external.filter_map(|local| {
-            Some((
-                local.address_v6?,
-                snapshot.by_index(local.ifindex)?,
-                mac(local.address),
-            ))
+            let link = snapshot.by_index(local.ifindex)?;
+            Some((local.address_v6?, link, mac(local.address)))
         });
         let endpoints: Vec<_> = endpoints.collect();
         if endpoints.is_empty() {

@@ -10,7 +10,7 @@ use skep_ebpf_loader::DatapathError;
 use skep_failover::ProbeError;
 
 use crate::driver::DriverError;
-use crate::floating_ip::io::raw_socket::RawError;
+use crate::floating_ip::io::raw_socket::RawSocketError;
 use crate::io::links::LinkError;
 use crate::io::tool_error::ToolError;
 use crate::tunnel::TunnelError;
@@ -43,8 +43,7 @@ pub enum NetworkError {
     #[error(transparent)]
     Probe(#[from] ProbeError),
     #[error(transparent)]
-    Raw(#[from] RawError),
-
+    RawSocket(#[from] RawSocketError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
 }

@@ -1,8 +1,8 @@
 //! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a
 //! restart of Docker (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the
-//! firewalld zone of its interfaces, and turns `ip_forward` on. `reconciler.rs` restores the nftables table.
+//! firewalld zone of its interfaces, and turns `ip_forward` on. The reconciler restores the nftables table.
 //!
-//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly,
+//! The kernel notifies this task when Skep's table or rules are flushed. The task also checks regularly,
 //! because it gets no event when dockerd creates a chain or when iptables-legacy changes a rule. Firewall
 //! commands are slow on a busy machine. They run in this separate task, so that they do not delay the network
 //! reconciler's handling of dead nodes.

@@ -7,8 +7,8 @@
 //! it. That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
 //! [`io::provider`] also moves the address through the provider's API.
 //!
-//! - [`core`]: pure functions that choose an address's interface, build and schedule ARP packets, and list
-//!   ended tasks;
+//! - [`core`]: pure functions that plan address changes, build and schedule ARP packets, and list ended
+//!   tasks;
 //! - [`io`]: raw sockets, rtnetlink, the cloud provider's hook, and the reaction to probe results.
 
 pub mod core;

@@ -1,5 +1,5 @@
 //! Reports this node's connections in batches, for `skep flows`. The eBPF programs report packets only while
-//! somebody reads the batches. `core/flow_summary.rs` adds the names.
+//! a client reads the batches. `core/flow_summary.rs` adds the names.
 
 use std::sync::Arc;
 use std::time::Duration;

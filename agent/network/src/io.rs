@@ -4,10 +4,9 @@
 
 pub(crate) mod async_fd;
 pub(crate) mod connectivity_socket;
+pub(crate) mod container_ipv6_default_route;
 pub mod container_sockets;
-pub(crate) mod default_route;
 pub(crate) mod driver_records_file;
-pub(crate) mod driver_socket;
 pub(crate) mod firewalld;
 pub(crate) mod host_ports;
 pub mod iptables;

@@ -13,22 +13,21 @@
 //! - [`tunnel`] maintains the WireGuard devices of encrypted networks.
 //! - [`container_dns`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
 
-mod bridges;
+mod bridge_classifier;
 mod connectivity;
 mod container_dns;
 pub mod core;
-mod default_routes;
 mod deny_list;
-mod dns_observer;
+mod dns_policy;
 mod driver;
 mod egress_ipv6;
 mod error;
 mod external_dns;
 mod firewall_watcher;
 pub mod floating_ip;
+mod flow_announcer;
 mod flow_cleanup;
 mod flow_monitor;
-mod flow_routes;
 pub mod gateway;
 mod ingress_ipv6;
 mod inputs;
@@ -69,12 +68,10 @@ use floating_ip::io::address_reconciler::AddressReconciler;
 use floating_ip::io::dsr_check::DsrStatus;
 use floating_ip::io::provider;
 use gateway::core::stats::GatewayStats;
-use io::driver_socket;
 use io::namespace::Namespace;
 use io::wireguard_key_file::KeyFile;
 use reconciler::{ReconcilerReports, ReconcilerRequest};
 
-const DNS_PORT: u16 = 53;
 /// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until
 /// its own deadline.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -90,17 +87,17 @@ pub async fn serve_driver(
     plugin_dir: &Path,
 ) -> Result<Driver, NetworkError> {
     let driver = Driver::open(state_dir, run_dir).await?;
-    driver_socket::serve(plugin_dir, driver.clone())?;
+    driver::socket::serve(plugin_dir, driver.clone())?;
     Ok(driver)
 }
 
-/// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves
-/// it.
+/// Removes the driver's socket when the agent ends. The Engine then finds no driver until the next agent
+/// starts.
 ///
 /// # Errors
 /// When the socket's file cannot be removed.
 pub fn remove_driver_socket(plugin_dir: &Path) -> Result<(), NetworkError> {
-    Ok(driver_socket::remove(plugin_dir)?)
+    Ok(driver::socket::remove(plugin_dir)?)
 }
 
 /// The handle of this node's running network.
@@ -114,7 +111,7 @@ pub struct Network {
     flows: Arc<FlowTables>,
     dns: Mutex<Option<skep_dns::Server>>,
     dns_counts: Arc<skep_dns::Counts>,
-    dns_observer: Arc<dns_observer::DnsObserver>,
+    dns_observer: Arc<dns_policy::DnsObserver>,
     probe: Probe,
     address_reconciler: Mutex<Option<AddressReconciler>>,
     provider: Option<watch::Receiver<provider::Statuses>>,
@@ -165,10 +162,8 @@ impl Network {
     /// Whether this node reaches no other node: each is either marked as dead or does not respond to probes.
     /// The dead marks alone are not enough, because an isolated node never marks others as dead.
     pub fn is_isolated(&self) -> bool {
-        let (alive, faults) = (
-            self.probe.alive.borrow().clone(),
-            self.probe.path_faults.borrow().clone(),
-        );
+        let alive = self.probe.alive.borrow().clone();
+        let faults = self.probe.path_faults.borrow().clone();
         let is_silent = |node| faults.get(node).is_some_and(|fault| fault.silence.is_some());
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
@@ -325,20 +320,14 @@ impl Network {
         if let Some(address_reconciler) = self.address_reconciler.lock().await.take() {
             address_reconciler.stop(remove).await;
         }
-        errors.extend(
-            self.request(|reply| ReconcilerRequest::Stop { remove, reply })
-                .await?,
-        );
+        let stop = |reply| ReconcilerRequest::Stop { remove, reply };
+        errors.extend(self.request(stop).await?);
         if let Some(dns) = self.dns.lock().await.take() {
             dns.stop().await;
         }
         if remove {
-            errors.extend(
-                tunnel::stop_all_processes(&self.run_dir)
-                    .await
-                    .err()
-                    .map(Into::into),
-            );
+            let stopped = tunnel::stop_all_processes(&self.run_dir).await;
+            errors.extend(stopped.err().map(Into::into));
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));
         }

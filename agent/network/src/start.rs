@@ -19,7 +19,7 @@ use crate::container_dns::Resolvers;
 use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
 use crate::deny_list::DenyListWriter;
-use crate::dns_observer::DnsObserver;
+use crate::dns_policy::DnsObserver;
 use crate::driver::DataPlaneHandle;
 use crate::egress_ipv6::EgressIpv6;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
@@ -35,11 +35,11 @@ use crate::io::links::Links;
 use crate::io::namespace::Namespace;
 use crate::io::port_reservation::PortGuards;
 use crate::io::wireguard_key_file::KeyFile;
-use crate::io::{resolv_conf, sysctl};
+use crate::io::{container_ipv6_default_route, resolv_conf, sysctl};
 use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
 use crate::{
-    DNS_PORT, DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridges,
-    connectivity, default_routes, external_dns, firewall_watcher, tunnel,
+    DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridge_classifier,
+    connectivity, external_dns, firewall_watcher, tunnel,
 };
 
 /// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
@@ -67,23 +67,23 @@ pub async fn start(
         .links()
         .ensure_node_links(&namespace, config.data_path_port, mtu)
         .await?;
-    let datapath = block_in_place(|| Datapath::open_at(datapath_config(&config, links), config.hook))?;
+    let datapath = block_in_place(|| Datapath::open(datapath_config(&config, links), config.hook))?;
     memory::trim();
     let flows = Arc::new(datapath.flow_tables()?);
     let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
-    default_routes::resume(driver.connected_endpoints()).await;
+    container_ipv6_default_route::resume(driver.connected_endpoints()).await;
     let upstreams = resolv_conf::upstreams()?;
     let (sinks, reports) = Sinks::new(mtu, upstreams);
     let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
     let dns = skep_dns::Server::start(
-        (RESOLVER, DNS_PORT).into(),
+        (RESOLVER, resolv_conf::DNS_PORT).into(),
         sinks.dns.subscribe(),
         sinks.name_servers.subscribe(),
         Some(dns_observer.clone()),
     )?;
-    let peers = start_probes(&config, &desired, &datapath, &sinks)?;
-    let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &peers.probe);
+    let probes = start_probes(&config, &desired, &datapath, &sinks)?;
+    let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &probes.probe);
     let (report, connectivity) = watch::channel(Arc::default());
     let tests = connectivity::run(connectivity::Setup {
         self_index: config.self_index,
@@ -91,7 +91,7 @@ pub async fn start(
         address,
         data_path_port: config.data_path_port,
         desired: desired.clone(),
-        probe_faults: peers.probe.path_faults.clone(),
+        probe_faults: probes.probe.path_faults.clone(),
         tunnel: tunnel.state.clone(),
         mtu: sinks.mtu.subscribe(),
         namespace: namespace.clone(),
@@ -102,10 +102,10 @@ pub async fn start(
     let (request_sender, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let sources = Sources {
         desired: desired.clone(),
-        alive: peers.probe.alive.clone(),
-        silent: peers.probe.silent.clone(),
-        withdrawn: peers.probe.withdrawn.clone(),
-        ingress_problems: peers.provider_problems,
+        alive: probes.probe.alive.clone(),
+        silent: probes.probe.silent.clone(),
+        withdrawn: probes.probe.withdrawn.clone(),
+        ingress_problems: probes.provider_problems,
         tunnel: tunnel.state.clone(),
         locals: driver.connected_endpoints(),
         link_changes: Links::watch()?,
@@ -117,7 +117,7 @@ pub async fn start(
     let run_dir = config.run_dir.clone();
     let (counters_sender, gateway_counters) = watch::channel(GatewayStats::default());
     let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
-    let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
+    let bridges = bridge_classifier::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
     let zones = external_dns::ZoneServer::new(config.identity.clone());
     let resolvers = Resolvers::new(dns.handle());
@@ -154,14 +154,14 @@ pub async fn start(
         mtu: reports.mtu.clone(),
         tunnel: tunnel.state.clone(),
     }));
-    let mut helpers = peers.helpers;
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(firewall_watcher::run(
-        status_sender,
-    ))));
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(tests)));
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(gateway)));
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(bridges)));
-    helpers.push(tunnel.task);
+    let mut helpers = probes.helpers;
+    helpers.extend([
+        spawn_helper(firewall_watcher::run(status_sender)),
+        spawn_helper(tests),
+        spawn_helper(gateway),
+        spawn_helper(bridges),
+        tunnel.task,
+    ]);
     Ok(Network {
         driver,
         engine,
@@ -172,10 +172,10 @@ pub async fn start(
         dns_counts: dns.counts(),
         dns_observer,
         dns: Mutex::new(Some(dns)),
-        probe: peers.probe,
-        address_reconciler: Mutex::new(Some(peers.address_reconciler)),
-        provider: peers.provider,
-        spoof_test: peers.spoof_test,
+        probe: probes.probe,
+        address_reconciler: Mutex::new(Some(probes.address_reconciler)),
+        provider: probes.provider,
+        spoof_test: probes.spoof_test,
         connectivity,
         gateway_counters,
         tunnel: tunnel.state,
@@ -189,6 +189,11 @@ pub async fn start(
         local_network_lock: Mutex::new(()),
         is_leaving: AtomicBool::new(false),
     })
+}
+
+/// Spawns a task that is aborted when its handle is dropped.
+fn spawn_helper(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(task))
 }
 
 /// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace
@@ -222,27 +227,27 @@ fn start_probes(
         bind: SocketAddr::new(config.data_path_address, skep_failover::DEFAULT_PORT),
         self_index: config.self_index,
     };
-    let (fault_sender, faults) = mpsc::channel(REQUEST_QUEUE_SIZE);
+    let (error_sender, errors) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (routers_sender, routers) = watch::channel(Arc::default());
     let sink = NodeSink {
         liveness: datapath.liveness()?,
         socket: RawSocket::sender()?,
         local_ingress: sinks.local_ingress.subscribe(),
         routers,
-        errors: fault_sender,
+        errors: error_sender,
         announced: BTreeMap::new(),
         leases: watch::Sender::default(),
         dead: BTreeSet::new(),
     };
     let leases = sink.leases.subscribe();
     let probe = skep_failover::start(probe_config, sinks.probe_input.subscribe(), Box::new(sink))?;
-    let (finding_sender, finding) = watch::channel(DsrStatus::default());
+    let (dsr_sender, dsr_status) = watch::channel(DsrStatus::default());
     let dsr_task = dsr_check::run(dsr_check::Setup {
         self_index: config.self_index,
         desired: desired.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
-        status: finding_sender,
+        status: dsr_sender,
         received: datapath.foreign_packets()?,
     });
     let router = router_check::run(sinks.local_ingress.subscribe(), routers_sender);
@@ -251,19 +256,16 @@ fn start_probes(
         lease_statuses: probe.lease_statuses.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
-        errors: faults,
+        errors,
     };
-    let mut helpers = vec![
-        AbortOnDropHandle::new(tokio::spawn(dsr_task)),
-        AbortOnDropHandle::new(tokio::spawn(router)),
-    ];
+    let mut helpers = vec![spawn_helper(dsr_task), spawn_helper(router)];
     let outputs = provider::Outputs::default();
     let provider_problems = outputs.problems.subscribe();
     let mut statuses = None;
     if let Some(path) = &config.ingress_hook {
         statuses = Some(outputs.statuses.subscribe());
         let reconcile = provider::run(Arc::new(Hook(path.clone())), leases, outputs);
-        helpers.push(AbortOnDropHandle::new(tokio::spawn(reconcile)));
+        helpers.push(spawn_helper(reconcile));
     }
     Ok(ProbeTasks {
         address_reconciler: AddressReconciler::start(
@@ -274,7 +276,7 @@ fn start_probes(
         provider: statuses,
         provider_problems,
         probe,
-        spoof_test: finding,
+        spoof_test: dsr_status,
         helpers,
     })
 }
@@ -312,6 +314,6 @@ fn start_tunnel(
     TunnelTask {
         state,
         key_rotations,
-        task: AbortOnDropHandle::new(tokio::spawn(work)),
+        task: spawn_helper(work),
     }
 }

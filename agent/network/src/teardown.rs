@@ -15,7 +15,7 @@ use crate::core::constants::NAMESPACE_FILE;
 use crate::core::floating_ips::Placements;
 use crate::floating_ip::core::address_plan::plan_changes;
 use crate::floating_ip::io::anycast;
-use crate::floating_ip::io::interfaces::Interfaces;
+use crate::floating_ip::io::interface_addresses::Interfaces;
 use crate::io::links::LinkError;
 use crate::io::namespace::Namespace;
 use crate::io::wireguard_key_file::KeyFile;
@@ -37,22 +37,14 @@ impl NetworkCleanup {
     /// errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
-        errors.extend(
-            remove_local_networks(&self.engine, &self.driver)
-                .await
-                .err()
-                .map(Into::into),
-        );
+        let networks = remove_local_networks(&self.engine, &self.driver).await;
+        errors.extend(networks.err().map(Into::into));
         errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
         errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
         errors.extend(remove_host_objects(&self.driver).await);
         errors.extend(remove_floating_ips().await.err().map(Into::into));
-        errors.extend(
-            tunnel::stop_all_processes(&self.run_dir)
-                .await
-                .err()
-                .map(Into::into),
-        );
+        let stopped = tunnel::stop_all_processes(&self.run_dir).await;
+        errors.extend(stopped.err().map(Into::into));
         let namespace = remove_namespace(&self.run_dir.join(NAMESPACE_FILE));
         errors.extend(namespace.err().map(Into::into));
         errors.extend(KeyFile::new(&self.state_dir).remove().err().map(Into::into));

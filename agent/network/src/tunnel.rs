@@ -13,6 +13,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::watch_channel::publish;
+use skep_host::error_format::chain;
 use skep_model::{Assignments, TunnelKey};
 use skep_wireguard::device::{Device, DeviceStatus};
 use skep_wireguard::key::{Bytes, PrivateKey};
@@ -20,9 +22,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 pub use self::devices::{DeviceContext, TunnelError, stop_all_processes};
-use skep_common::watch_channel::publish;
-use skep_host::error_format::chain;
-
 use self::devices::{Devices, device_name};
 use crate::DesiredNetworkState;
 use crate::core::tunnel::{self, Keys, TunnelKeyPair};
@@ -80,20 +79,9 @@ struct Tunnel {
 
 /// Maintains the WireGuard devices until this future is dropped.
 pub async fn run(setup: Setup) {
-    let mut tunnel = loop {
+    let (saved, devices) = loop {
         match Tunnel::open(&setup) {
-            Ok((saved, devices)) => {
-                let keys = saved.clone();
-                break Tunnel {
-                    setup,
-                    keys: keys.unwrap_or_else(|| Keys::new(&PrivateKey::generate(), now_s())),
-                    devices,
-                    applied: BTreeMap::new(),
-                    routed_slot: None,
-                    saved,
-                    changed_at: Instant::now(),
-                };
-            }
+            Ok(opened) => break opened,
             Err(error) => {
                 tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 setup
@@ -103,14 +91,24 @@ pub async fn run(setup: Setup) {
             }
         }
     };
-    let mut waiting = Vec::new();
+    let generate = || Keys::new(&PrivateKey::generate(), now_s());
+    let mut tunnel = Tunnel {
+        setup,
+        keys: saved.clone().unwrap_or_else(generate),
+        devices,
+        applied: BTreeMap::new(),
+        routed_slot: None,
+        saved,
+        changed_at: Instant::now(),
+    };
+    // A rotation request gets its response only after the next update, which publishes the new key.
+    let mut rotation: Option<(oneshot::Sender<bool>, bool)> = None;
     loop {
         let pause = tunnel.reconcile().await;
-        for (reply, started) in waiting.drain(..) {
-            let reply: oneshot::Sender<bool> = reply;
-            if reply.send(started).is_err() {
-                tracing::debug!("the caller of the key rotation is gone");
-            }
+        if let Some((reply, started)) = rotation.take()
+            && reply.send(started).is_err()
+        {
+            tracing::debug!("the caller of the key rotation is gone");
         }
         let setup = &mut tunnel.setup;
         tokio::select! {
@@ -118,7 +116,7 @@ pub async fn run(setup: Setup) {
             Ok(()) = setup.mtu.changed() => {}
             () = tunnel.devices.wait_for_exit() => {}
             Some(reply) = setup.key_rotations.recv() => {
-                waiting.push((reply, tunnel.keys.start_rotation(&PrivateKey::generate(), now_s())));
+                rotation = Some((reply, tunnel.keys.start_rotation(&PrivateKey::generate(), now_s())));
             }
             () = sleep(pause) => {}
         }
@@ -233,12 +231,12 @@ impl Tunnel {
         desired: Device,
         mtu: u32,
     ) -> Result<DeviceStatus, TunnelError> {
-        let status = match self.devices.get(&self.setup.context, pair.slot).await? {
+        let status = match self.devices.get(pair.slot).await? {
             Some(status) => status,
             None => {
                 self.applied.remove(&pair.slot);
                 self.routed_slot = self.routed_slot.filter(|slot| *slot != pair.slot);
-                self.devices.create(&self.setup.context, pair.slot).await?
+                self.devices.create(pair.slot).await?
             }
         };
         let applied = self.applied.get(&pair.slot);
@@ -258,7 +256,7 @@ impl Tunnel {
             .filter(|_| is_same)
             .unwrap_or(&status.device);
         if let Some(change) = desired.diff_from(from) {
-            self.devices.set(&self.setup.context, pair.slot, &change).await?;
+            self.devices.set(pair.slot, &change).await?;
             self.changed_at = Instant::now();
         }
         self.applied.insert(pair.slot, (desired, mtu));
@@ -283,7 +281,7 @@ impl Tunnel {
     async fn remove_devices_except(&mut self, active: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
             if !active.contains(&slot) {
-                self.devices.remove(&self.setup.context, slot).await?;
+                self.devices.remove(slot).await?;
                 self.applied.remove(&slot);
                 self.routed_slot = self.routed_slot.filter(|routed| *routed != slot);
             }

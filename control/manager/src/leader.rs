@@ -1,5 +1,5 @@
-//! Starts and stops the loops that run only on the leader. Most loops have a file in `leader/`. Decides how
-//! long a leader that has lost its quorum keeps its sessions with the nodes.
+//! Starts and stops the loops that run only on the leader. Each loop has a file in `leader/`. This file also
+//! decides how long a leader that has lost its quorum keeps its sessions with the nodes.
 //!
 //! Each loop reads the applied state and proposes commands. No loop calls another loop. The loops are tested
 //! in `leader/tests/`, and full terms in `run/tests/terms.rs`.
@@ -49,6 +49,7 @@ pub mod write_throttle;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::watch_channel::publish;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -177,9 +178,7 @@ impl LeaderRunner {
             if !self.group.has_quorum_within(QUORUM_LOSS_TIMEOUT) {
                 return;
             }
-            let has_lease = self.group.is_leader();
-            self.is_leading
-                .send_if_modified(|is_leading| std::mem::replace(is_leading, has_lease) != has_lease);
+            publish(&self.is_leading, self.group.is_leader());
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::raft::peer_health::Health;
 use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::rollback_detection;
 use crate::rpc::byte_stream::ByteStream;
+use crate::rpc::wire::TunnelRequest;
 
 /// How long a manager that has just started may need to learn the leader and the reachable members.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(6);
@@ -138,9 +139,12 @@ impl ManagerApi for LocalManager {
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError> {
-        self.node_requests
-            .open_container_tunnel(node_id, container_id, uid)
-            .await
+        let request = TunnelRequest {
+            container_id: container_id.to_string(),
+            uid,
+            ..TunnelRequest::default()
+        };
+        self.node_requests.open_tunnel(node_id, request).await
     }
 
     fn is_reachable(&self, raft_id: RaftId) -> bool {
@@ -148,10 +152,7 @@ impl ManagerApi for LocalManager {
     }
 
     fn has_peers(&self) -> bool {
-        self.group
-            .membership()
-            .voter_ids()
-            .any(|id| id != self.group.raft_id())
+        self.group.has_peers()
     }
 
     fn join_progress(&self, raft_id: RaftId) -> Option<u32> {
@@ -188,8 +189,8 @@ impl ManagerApi for LocalManager {
 
     fn is_starting(&self) -> bool {
         let is_connected = || {
-            let others = self.group.membership();
-            self.leader.borrow().is_some() && others.voter_ids().all(|id| self.is_reachable(id))
+            let membership = self.group.membership();
+            self.leader.borrow().is_some() && membership.voter_ids().all(|id| self.is_reachable(id))
         };
         self.started_at.elapsed() < STARTUP_GRACE_PERIOD && !is_connected()
     }

@@ -29,9 +29,7 @@ pub enum LogError {
     /// The node could not read the log.
     #[error("{0}")]
     Unreadable(String),
-    #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
-    )]
+    #[error("{}", ControlError::NoLeader)]
     NoLeader,
 }
 
@@ -90,24 +88,9 @@ impl NodeRequests {
         pending.wait().await.ok_or_else(unavailable)
     }
 
-    /// See [`crate::manager::ManagerApi::open_tunnel`].
-    pub async fn open_container_tunnel(
-        &self,
-        node_id: &NodeId,
-        container_id: &str,
-        uid: Option<u32>,
-    ) -> Result<Option<ByteStream>, ControlError> {
-        let request = TunnelRequest {
-            container_id: container_id.to_string(),
-            uid,
-            ..TunnelRequest::default()
-        };
-        self.open(node_id, request).await
-    }
-
     /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `template`. Returns
     /// `None` if the node is not available.
-    pub async fn open(
+    pub async fn open_tunnel(
         &self,
         node_id: &NodeId,
         template: TunnelRequest,
@@ -146,9 +129,10 @@ impl NodeRequests {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let leader = self.proposer.wait_leader(deadline).await?;
-            match tokio::time::timeout(FORWARD_TIMEOUT, call(leader.member())).await {
-                Ok(Ok(reply)) if reply.get_ref().is_leader => return Ok(reply.get_ref().delivered),
-                Ok(Ok(_)) | Ok(Err(_)) | Err(_) => {}
+            if let Ok(Ok(reply)) = tokio::time::timeout(FORWARD_TIMEOUT, call(leader.member())).await
+                && reply.get_ref().is_leader
+            {
+                return Ok(reply.get_ref().delivered);
             }
             if Instant::now() > deadline {
                 return Err(ControlError::NoLeader);

@@ -12,14 +12,14 @@
 //!   manager stopped).
 //! - On disk: [`store_encryption`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its
 //!   snapshot), [`store`] (opens them all), [`restored_store`] (the store of a restored backup),
-//!   [`snapshots`] (when to take a snapshot).
+//!   [`snapshot_trigger`] (when to take a snapshot).
 //! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`append_limit`],
 //!   [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses),
 //!   [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's
 //!   progress), [`peer_health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all
 //!   addresses have changed).
 //! - Detecting disk rollbacks: [`log_divergence`] (which leader wrote what), [`high_water_mark`] (the newest
-//!   entry known to be committed), [`log_progress`] (combines these two), [`confirmed_entries`] (what each
+//!   entry known to be committed), [`log_history`] (combines these two), [`confirmed_entries`] (what each
 //!   member confirmed to this leader), [`rollback_detection`] (queries the other managers),
 //!   [`request_validation`] (filters requests before openraft), [`state_hash`] (hashes of the state).
 //! - For the simulation: [`simulation_hooks`].
@@ -41,7 +41,7 @@ pub mod leader_lease;
 pub mod leader_transfer;
 pub mod log;
 pub mod log_divergence;
-pub mod log_progress;
+pub mod log_history;
 pub mod network;
 pub mod peer_discovery;
 pub mod peer_health;
@@ -53,7 +53,7 @@ pub mod restored_store;
 pub mod rollback_detection;
 pub mod runtime;
 pub mod simulation_hooks;
-pub mod snapshots;
+pub mod snapshot_trigger;
 pub mod state_hash;
 pub mod state_machine;
 pub mod store;

@@ -5,9 +5,9 @@
 mod admission;
 mod authorization;
 mod ca;
+mod control;
 mod heartbeat;
 mod join_token_check;
-mod leader_forwarding;
 mod listener;
 mod logs;
 mod membership;

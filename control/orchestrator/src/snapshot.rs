@@ -1,5 +1,5 @@
 //! Encodes and decodes the swarm's state for Raft snapshots. Each new kind of object needs a field here.
-//! `control/manager/src/raft/snapshots.rs` decides when a snapshot is made.
+//! `control/manager/src/raft/snapshot_trigger.rs` decides when a snapshot is made.
 //!
 //! The protobuf tags are part of the disk and wire format.
 

@@ -101,17 +101,13 @@ impl Zone {
             RData::SRV(port) => Some(&port.target),
             _ => None,
         });
-        let addresses = |host| {
-            Some(to_records(
-                host,
-                self.addresses(self.entry(host)?, RecordType::ANY),
-            ))
-        };
-        BTreeSet::from_iter(hosts)
-            .into_iter()
-            .filter_map(addresses)
-            .flatten()
-            .collect()
+        let mut records = Vec::new();
+        for host in BTreeSet::from_iter(hosts) {
+            if let Some(entry) = self.entry(host) {
+                records.extend(to_records(host, self.addresses(entry, RecordType::ANY)));
+            }
+        }
+        records
     }
 
     /// Returns the SOA record. Its MINIMUM field is the TTL of negative answers (RFC 2308). The serial and

@@ -2,7 +2,7 @@
 //! names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist
 //! and which containers may query other servers.
 //!
-//! The lookup follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole
+//! The lookup follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the full
 //! name in each of the client's networks, in order. It then splits the name into `name.network` at each dot,
 //! starting from the right. The aliases of `--link` come before other names.
 

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, PTR};
+use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::lookup::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
@@ -110,7 +110,9 @@ pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport
         Err(reply) => return reply.map_or(Action::Ignore, Action::Reply),
     };
     match lookup(table, client, &to_table_query(&request.query), seed) {
-        LookupResult::Addresses(addresses) => Action::Reply(request.addresses(&addresses)),
+        LookupResult::Addresses(addresses) => {
+            Action::Reply(request.records(addresses.into_iter().map(RData::from)))
+        }
         LookupResult::Name(name) => Action::Reply(request.pointer(&name)),
         LookupResult::NoData => Action::Reply(request.empty_reply(ResponseCode::NoError)),
         LookupResult::NxDomain => Action::Reply(request.empty_reply(ResponseCode::NXDomain)),
@@ -217,13 +219,6 @@ impl Request {
         let mut message = self.response(code);
         message.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
         self.encode(message)
-    }
-
-    fn addresses(&self, addresses: &[IpAddr]) -> Vec<u8> {
-        self.records(addresses.iter().map(|address| match address {
-            IpAddr::V4(address) => RData::A(A(*address)),
-            IpAddr::V6(address) => RData::AAAA(AAAA(*address)),
-        }))
     }
 
     fn pointer(&self, name: &str) -> Vec<u8> {

@@ -29,6 +29,7 @@ struct Entry {
 /// Caches upstream answers by query. Times are monotonic durations since an arbitrary fixed point.
 #[derive(Debug)]
 pub struct Cache {
+    /// Hickory ignores case when it hashes and compares names.
     entries: HashMap<Query, Entry>,
     capacity: usize,
 }
@@ -43,7 +44,7 @@ impl Cache {
 
     /// Returns the cached answer, with its TTLs reduced by its age.
     pub fn get(&self, query: &Query, now: Duration) -> Option<Message> {
-        let entry = self.entries.get(&key(query))?;
+        let entry = self.entries.get(query)?;
         if now >= entry.expires {
             return None;
         }
@@ -67,8 +68,7 @@ impl Cache {
         let Some(age) = cache_duration(message) else {
             return;
         };
-        let key = key(query);
-        if self.entries.len() >= self.capacity && !self.entries.contains_key(&key) {
+        if self.entries.len() >= self.capacity && !self.entries.contains_key(query) {
             self.entries.retain(|_, entry| now < entry.expires);
             if self.entries.len() >= self.capacity {
                 return;
@@ -79,21 +79,8 @@ impl Cache {
             stored: now,
             expires: now + age,
         };
-        self.entries.insert(key, entry);
+        self.entries.insert(query.clone(), entry);
     }
-
-    #[cfg(test)]
-    fn len(&self) -> usize {
-        self.entries.len()
-    }
-}
-
-/// Returns the cache key: the query with its name in lower case. Hashing ignores case anyway, but this also
-/// normalizes the stored key.
-fn key(query: &Query) -> Query {
-    let mut key = query.clone();
-    key.set_name(query.name().to_lowercase());
-    key
 }
 
 fn cache_duration(message: &Message) -> Option<Duration> {
@@ -170,7 +157,7 @@ mod tests {
         cache.put(&query("a."), &failure, s(0));
         let mut absent = Message::error_msg(1, OpCode::Query, ResponseCode::NXDomain);
         cache.put(&query("b."), &absent, s(0));
-        assert_eq!(cache.len(), 0);
+        assert_eq!(cache.entries.len(), 0);
         let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 3);
         absent.add_authority(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
         cache.put(&query("b."), &absent, s(0));
@@ -184,7 +171,7 @@ mod tests {
         for number in 0..100 {
             cache.put(&query(&format!("n{number}.")), &reply("x.", 5), s(0));
         }
-        assert_eq!(cache.len(), 4);
+        assert_eq!(cache.entries.len(), 4);
         cache.put(&query("late."), &reply("late.", 5), s(6));
         assert!(cache.get(&query("late."), s(7)).is_some());
     }

@@ -1,6 +1,6 @@
 //! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858).
 //! Limits the number of connections, and reports ports that are in use. `catalog.rs` builds the responses,
-//! and `core/quota.rs` limits their rate.
+//! and `core/external_quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-use super::frames::{IDLE_TIMEOUT, read_query, write_reply};
 use super::send_buffer;
+use super::tcp_framing::{IDLE_TIMEOUT, read_query, write_reply};
 use super::udp::{BATCH_SIZE, ERROR_RETRY_DELAY, send};
 use crate::catalog;
+use crate::core::external_quota::{Quota, Verdict};
 use crate::core::message::{MAX_QUERY_SIZE, Transport, is_format_error, truncated_reply};
-use crate::core::quota::{Quota, Verdict};
 
 #[cfg(test)]
 mod tests;
@@ -161,16 +161,16 @@ async fn handle_batch(socket: &UdpSocket, responder: &Responder, buffer: &mut [u
 
 async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: Arc<Responder>) -> Infallible {
     let handle_connection = |stream, client| {
-        let slot = responder.slots.acquire(client);
+        let permit = responder.limiter.acquire(client);
         let tls = tls.clone();
         let responder = Arc::clone(&responder);
         async move {
             let connection = Connection {
                 responder: &responder,
                 client,
-                slot: &slot,
+                permit: &permit,
             };
-            if let Some(Err(error)) = slot.run_until_evicted(connection.run(stream, tls)).await {
+            if let Some(Err(error)) = permit.run_until_evicted(connection.run(stream, tls)).await {
                 debug!(%client, error = %chain(&error), "a DNS connection from outside ended");
             }
         }
@@ -181,7 +181,7 @@ async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: A
 struct Connection<'a> {
     responder: &'a Responder,
     client: IpAddr,
-    slot: &'a FairPermit,
+    permit: &'a FairPermit,
 }
 
 impl Connection<'_> {
@@ -203,7 +203,7 @@ impl Connection<'_> {
             self.wait_for_quota(1).await;
             let reply = self.responder.reply(self.client, &query, Transport::Tcp).await;
             let reply = reply.ok_or(ErrorKind::InvalidData)?;
-            self.slot.renew();
+            self.permit.renew();
             write_reply(&mut stream, &reply).await?;
             // Yield, so that a client that pipelines many queries does not starve the others.
             yield_now().await;
@@ -223,7 +223,7 @@ impl Connection<'_> {
 pub struct Responder {
     catalog: watch::Receiver<Arc<Catalog>>,
     quota: Mutex<Quota>,
-    slots: FairLimiter,
+    limiter: FairLimiter,
     started: Instant,
 }
 
@@ -232,7 +232,7 @@ impl Responder {
         Responder {
             catalog,
             quota: Mutex::default(),
-            slots: FairLimiter::new(CONNECTION_LIMITS),
+            limiter: FairLimiter::new(CONNECTION_LIMITS),
             started: Instant::now(),
         }
     }

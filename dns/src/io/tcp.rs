@@ -1,5 +1,5 @@
-//! Serves DNS queries of containers over TCP. Limits the connections in total and per client. `frames.rs`
-//! closes idle connections.
+//! Serves DNS queries of containers over TCP. Limits the connections in total and per client.
+//! `tcp_framing.rs` closes idle connections.
 //!
 //! A connection may carry several queries, answered in order (RFC 7766).
 
@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::frames::{read_query, write_reply};
+use super::tcp_framing::{read_query, write_reply};
 use crate::core::message::Transport;
-use crate::query_handler::{Origin, Resolution, Service};
+use crate::query_handler::{Origin, QueryHandler, Resolution};
 
 pub const CONNECTION_LIMITS: Limits = Limits {
     max_total: 256,
@@ -28,20 +28,20 @@ pub const CONNECTION_LIMITS: Limits = Limits {
 /// Serves until `stop` is cancelled; open connections finish their current query.
 pub async fn serve(
     listener: TcpListener,
-    service: Arc<Service>,
-    slots: FairLimiter,
+    handler: Arc<QueryHandler>,
+    limiter: FairLimiter,
     origin: Origin,
     stop: CancellationToken,
 ) {
     let mut open = JoinSet::new();
     let handle_connection = |stream, source| {
         let client = origin.client(source);
-        let slot = slots.acquire(client);
-        let service = Arc::clone(&service);
+        let permit = limiter.acquire(client);
+        let handler = Arc::clone(&handler);
         let stop = stop.clone();
         async move {
-            let serving = serve_connection(stream, client, &slot, &service, &stop);
-            if let Some(Err(error)) = slot.run_until_evicted(serving).await {
+            let serving = serve_connection(stream, client, &permit, &handler, &stop);
+            if let Some(Err(error)) = permit.run_until_evicted(serving).await {
                 debug!(%client, error = %chain(&error), "a DNS connection ended");
             }
         }
@@ -54,13 +54,13 @@ pub async fn serve(
 async fn serve_connection(
     mut stream: TcpStream,
     client: IpAddr,
-    slot: &FairPermit,
-    service: &Service,
+    permit: &FairPermit,
+    handler: &QueryHandler,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     while let Some(query) = stop.run_until_cancelled(read_query(&mut stream)).await {
-        slot.renew();
-        let reply = match service.begin(client, &query?, Transport::Tcp) {
+        permit.renew();
+        let reply = match handler.begin(client, &query?, Transport::Tcp) {
             Resolution::Ignore => break,
             Resolution::Reply(reply) => reply,
             Resolution::Pending(pending) => pending.finish().await,

@@ -15,7 +15,7 @@ use tracing::{debug, error, warn};
 use super::upstream::PENDING_LIMITS;
 use crate::core::message::{MAX_QUERY_SIZE, Transport};
 use crate::core::reply_cache::ReplyCache;
-use crate::query_handler::{Origin, Resolution, Service};
+use crate::query_handler::{Origin, QueryHandler, Resolution};
 
 /// Delay before the socket is read again after an error, so that a persistent error does not cause a busy
 /// loop.
@@ -26,7 +26,7 @@ pub const BATCH_SIZE: usize = 64;
 
 /// Serves queries until `stop` is cancelled, then finishes the pending upstream queries. Only queries that
 /// are forwarded upstream get their own async task, and [`PENDING_LIMITS`] bounds their number.
-pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
+pub async fn serve(socket: UdpSocket, handler: Arc<QueryHandler>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_SIZE];
@@ -45,7 +45,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
         if let Err(error) = ready.and_then(|()| {
             handle_batch(
                 &socket,
-                &service,
+                &handler,
                 &origin,
                 &mut replies,
                 &mut buffer,
@@ -67,13 +67,13 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
 /// Handles up to [`BATCH_SIZE`] queries that are waiting on the socket.
 fn handle_batch(
     socket: &Arc<UdpSocket>,
-    service: &Service,
+    handler: &QueryHandler,
     origin: &Origin,
     replies: &mut ReplyCache,
     buffer: &mut [u8],
     pending: &mut JoinSet<()>,
 ) -> io::Result<()> {
-    let table = service.table();
+    let table = handler.table();
     for _ in 0..BATCH_SIZE {
         let (length, client) = match socket.try_recv_from(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -85,7 +85,7 @@ fn handle_batch(
             send(socket, client, &reply);
             continue;
         }
-        match service.begin(address, query, Transport::Udp) {
+        match handler.begin(address, query, Transport::Udp) {
             Resolution::Ignore => {}
             Resolution::Reply(reply) => {
                 send(socket, client, &reply);

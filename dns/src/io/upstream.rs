@@ -15,13 +15,13 @@ use std::time::Duration;
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use parking_lot::{Mutex, MutexGuard};
 use skep_common::limiter::{FairLimiter, FairPermit, Limits};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::core::message::Request;
 use crate::core::upstream_cache::Cache;
-use crate::io::socket::Target;
+use crate::io::tcp_framing::round_trip_tcp;
+use crate::io::upstream_socket::Target;
 use crate::table::ContainerResolver;
 
 /// Timeout for all attempts of one query together. It is below the 5 s after which glibc retries.
@@ -44,7 +44,7 @@ const CACHE_ENTRIES: usize = 1024;
 pub enum UpstreamError {
     #[error("no upstream server is known")]
     NoServer,
-    #[error("encode the question for upstream {server}: {source}")]
+    #[error("encode the query for upstream {server}: {source}")]
     Encode {
         server: SocketAddr,
         source: hickory_proto::ProtoError,
@@ -68,7 +68,7 @@ pub struct Upstream {
     local_addr: SocketAddr,
     cache: Mutex<ServerCache>,
     started: Instant,
-    slots: FairLimiter,
+    limiter: FairLimiter,
 }
 
 /// The cached answers, and the list of servers that they came from.
@@ -102,7 +102,7 @@ impl Upstream {
             local_addr,
             cache: Mutex::new(ServerCache::new(Vec::new())),
             started: Instant::now(),
-            slots: FairLimiter::new(PENDING_LIMITS),
+            limiter: FairLimiter::new(PENDING_LIMITS),
         }
     }
 
@@ -124,9 +124,9 @@ impl Upstream {
         cache
     }
 
-    /// Takes a slot for a pending query. This may evict another pending query.
+    /// Takes a permit for a pending query. This may evict another pending query.
     pub fn admit(&self, client: IpAddr) -> FairPermit {
-        self.slots.acquire(client)
+        self.limiter.acquire(client)
     }
 
     /// Queries the servers in order, for up to two rounds, and caches the answer briefly.
@@ -181,11 +181,8 @@ pub async fn query_container_resolver(
     server: &ContainerResolver,
     request: &Request,
 ) -> Result<Message, UpstreamError> {
-    let result = timeout(
-        CONTAINER_RESOLVER_TIMEOUT,
-        exchange(Target::Container(server), request),
-    )
-    .await;
+    let response = exchange(Target::Container(server), request);
+    let result = timeout(CONTAINER_RESOLVER_TIMEOUT, response).await;
     let server = server.address;
     result.unwrap_or(Err(UpstreamError::Timeout { server }))
 }
@@ -200,8 +197,8 @@ fn is_final(message: &Message) -> bool {
 async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, UpstreamError> {
     let server = target.address();
     let mut name = request.query().name().clone();
-    // Do not randomize the name's case for a query inside a container. Nobody can spoof a response there, and
-    // Docker's resolver has been known to match names case-sensitively.
+    // Do not randomize the name's case for a query inside a container. A response cannot be spoofed there,
+    // and Docker's resolver has been known to match names case-sensitively.
     if matches!(target, Target::Host(_)) {
         name.randomize_label_case();
     }
@@ -242,29 +239,16 @@ async fn exchange_udp(target: Target<'_>, query: &Message, bytes: &[u8]) -> io::
 
 async fn exchange_tcp(target: Target<'_>, query: &Message, bytes: &[u8]) -> Result<Message, UpstreamError> {
     let server = target.address();
-    let response = round_trip_tcp(target, bytes)
-        .await
-        .map_err(|source| UpstreamError::Exchange {
-            server,
-            transport: "TCP",
-            source,
-        })?;
+    let round_trip = async { round_trip_tcp(target.tcp().await?, bytes).await };
+    let response = round_trip.await.map_err(|source| UpstreamError::Exchange {
+        server,
+        transport: "TCP",
+        source,
+    })?;
     match Message::from_vec(&response) {
         Ok(message) if is_response_to(query, &message) => Ok(message),
         _ => Err(UpstreamError::Mismatch { server }),
     }
-}
-
-async fn round_trip_tcp(target: Target<'_>, bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = target.tcp().await?;
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    let mut framed = length.to_be_bytes().to_vec();
-    framed.extend_from_slice(bytes);
-    stream.write_all(&framed).await?;
-    let length = stream.read_u16().await?;
-    let mut response = vec![0; usize::from(length)];
-    stream.read_exact(&mut response).await?;
-    Ok(response)
 }
 
 /// Whether `message` is the response to this query. Names are compared case-insensitively.

@@ -29,37 +29,36 @@ drop_reasons! {
     SpoofedMac = 4, "source MAC is not the container's";
     SpoofedAddress = 5, "source address is not the container's (a router needs the label skep.network.sources)";
     SpoofedArp = 6, "ARP sender is not the container";
-    ArpUnknown = 7, "ARP for an address nobody has";
+    ArpUnknown = 7, "ARP for an unknown address";
     NoSuchEndpoint = 8, "no such address in the network";
     DeadNode = 9, "endpoint's node is gone";
-    InternalNetwork = 10, "internal network has no way out";
+    InternalNetwork = 10, "internal network has no external connectivity";
     NoBackend = 11, "service has no running task";
     TooBig = 12, "packet larger than the network's MTU";
     FragmentUnknown = 13, "fragment without its first fragment";
     FlowTableFull = 14, "flow table full";
     FlowCollision = 15, "two flows translate to the same addresses and ports";
-    UnknownPeer = 16, "overlay packet from an address that is no node's";
+    UnknownPeer = 16, "overlay packet from an address that belongs to no node";
     UnknownNetwork = 17, "overlay packet for a network this node does not have";
-    PeerSpoofed = 18, "overlay packet with a source that does not live on the sending node";
-    NotLocal = 19, "overlay packet for an endpoint that is not here";
-    UnknownFlow = 20, "packet of a flow nobody knows";
+    PeerSpoofed = 18, "overlay packet with a source that is not on the sending node";
+    NotLocal = 19, "overlay packet for an endpoint that is not on this node";
+    UnknownFlow = 20, "packet of an unknown flow";
     MeshLoop = 21, "mesh packet that nodes forwarded too often";
     MeshReturnUnknown = 22, "reply of a mesh flow whose return node is unknown";
     HostToOverlay = 23, "node's own traffic to an overlay address";
     ControlPort = 24, "container to a control port of a node";
     RewriteFailed = 25, "kernel refused to rewrite the packet";
     ReplyFailed = 26, "kernel refused to build a reply";
-    RepliedInPlace = 27, "replied in place";
     MissingConfig = 28, "data plane not configured";
-    IngressArp = 29, "ARP or neighbour solicitation for a floating IP, not this node's to answer";
+    IngressArp = 29, "ARP or neighbour solicitation for a floating IP that this node does not serve";
     NotHeld = 30, "port of a floating IP that is not published, on a node that does not hold it";
     NoRoute = 31, "no route to the client of a published port";
-    Martian = 32, "source or destination that no packet between hosts has";
+    Martian = 32, "invalid source or destination address (martian)";
     Land = 33, "packet from an address to itself";
-    OverlappingFragment = 34, "fragment over the transport header of its first one";
+    OverlappingFragment = 34, "fragment that overlaps the transport header of the first fragment";
     /// The first SYN of a connection arrived during a SYN flood. The client retransmits the SYN after a
     /// second, and is then admitted.
-    SynFlood = 35, "first SYN of a connection during a SYN flood (clients send a second one, which is let in)";
+    SynFlood = 35, "first SYN of a connection during a SYN flood (the client's retransmission is admitted)";
     /// The client is not in the port's allow list. A packet of an open TCP connection gets a reset. All other
     /// packets are dropped silently.
     NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow)";
@@ -68,8 +67,8 @@ drop_reasons! {
     SearchLimit = 38, "too many packets of unknown flows just after a service changed";
     /// The client is in the deny list. Its packets are treated as for `NotAllowed`.
     Banned = 39, "client that is banned from published ports (skep ingress deny)";
-    NoTunnel = 40, "encrypted network, and no key of the other node is known here";
-    WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
+    NoTunnel = 40, "encrypted network, and this node has no key for the other node";
+    WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or of an unencrypted network inside it";
     Isolated = 44, "to another stack on an isolated network (skep net isolate)";
     IngressRule = 45, "sender that the receiver's label skep.network.from does not name";
     EgressRule = 46, "destination that the sender's label skep.network.out does not name";
@@ -77,8 +76,8 @@ drop_reasons! {
     RestrictedPort = 47, "container to a published port with an allow list, under network policy";
     UnknownWorkload = 48, "network policy applies, and this node does not know the container's service yet";
     /// This reason and the next are the IPv6 equivalents of `SpoofedArp` and `ArpUnknown`.
-    SpoofedNeighbour = 50, "IPv6 neighbour discovery in another's name";
-    NeighbourUnknown = 51, "IPv6 neighbour solicitation for an address nobody has";
+    SpoofedNeighbour = 50, "IPv6 neighbour discovery for an address that is not the container's";
+    NeighbourUnknown = 51, "IPv6 neighbour solicitation for an unknown address";
     RouterClaim = 52, "IPv6 router advertisement or redirect from a container";
     NoWayOut = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
     /// The packet is for a container's own address, but comes from outside its network. The node's stack

@@ -79,7 +79,7 @@ const fn closes(segment: &Segment) -> u8 {
     if segment.flags & TCP_FIN != 0 { FIN } else { 0 }
 }
 
-/// Whether this is a sequence number that the task expects from its client, according to the flow's state.
+/// Whether the task expects this sequence number from its client.
 #[inline(always)]
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
     // After the task's FIN, `sequence` no longer tracks the client. The flow expires within minutes anyway.

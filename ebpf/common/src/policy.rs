@@ -2,7 +2,7 @@
 //! and `agent/network/src/core/policy.rs` compiles it from labels.
 //!
 //! Rules name services and stacks by a 64-bit hash, the *identity*. A new task therefore changes no rule, and
-//! nobody has to allocate numbers.
+//! no numbers have to be allocated.
 
 use crate::Address;
 use crate::flow_state::TCP;
@@ -29,8 +29,8 @@ pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
 /// would otherwise pass the gateway's allow lists with its node's address.
 pub const CONFINED_MARK: u32 = 0x736b_0063;
 
-/// The value of `WORKLOADS`: who owns an endpoint, and which rules apply to it. The key is the same as in
-/// `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
+/// The value of `WORKLOADS`: the service that owns an endpoint, and the rules that apply. The key is the same
+/// as in `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Workload {

@@ -16,8 +16,8 @@ pub const UPLINK_V6: u32 = 2;
 /// The slot of `PROGRAMS` for packets that `from_uplink` has decapsulated.
 pub const OVERLAY: u32 = 3;
 
-/// The number of buckets in the two maps that defend against SYN floods: `RECENT_SYNS` (recent SYNs, 2 MiB) and
-/// `KNOWN` (verified clients, 256 KiB). At 400,000 SYNs per second, a SYN is remembered for a second.
+/// The number of buckets in the two maps that defend against SYN floods: `RECENT_SYNS` (recent SYNs, 2 MiB)
+/// and `KNOWN` (verified clients, 256 KiB). At 400,000 SYNs per second, a SYN is remembered for a second.
 pub const SYN_BUCKETS: u32 = 1 << 16;
 /// The number of buckets in `OPENED` (128 KiB), the map that counts new UDP flows. The senders in one bucket
 /// share a quota.
@@ -43,8 +43,8 @@ pub const MARK_GONE: u32 = 1;
 /// A node's status in the map `MARKS`: the node's agent is down, but its kernel still forwards. Existing
 /// flows continue, and new flows prefer other nodes.
 pub const MARK_SILENT: u32 = 2;
-/// How long a node counts as recovering after it was marked as dead or silent, in seconds. Flows that opened
-/// while it was marked are on other nodes, and may not have routes yet.
+/// How long a node counts as recovering after its mark is removed, in seconds. Flows that opened while the
+/// node was marked are on other nodes, and may not have routes yet.
 ///
 /// A value in `MARKS` above [`MARK_SILENT`] is the end of this period, in seconds of CLOCK_MONOTONIC.
 pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
@@ -169,6 +169,43 @@ pub struct EndpointValue {
     pub vip: Address,
 }
 
+/// The value of `HOST_ALIASES`: an endpoint's address, and its alias in the subnet of `docker_gwbridge`. The
+/// entry is stored under both addresses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct HostAliasValue {
+    pub address_be: u32,
+    pub alias_be: u32,
+    /// The gateway of the endpoint's network.
+    pub gateway_be: u32,
+    /// The host end of the endpoint's veth.
+    pub ifindex: u32,
+    pub bridge_address_be: u32,
+    pub bridge_ifindex: u32,
+    pub bridge_mac: [u8; 6],
+    /// 1 if the endpoint has egress rules.
+    pub has_egress_rules: u16,
+}
+
+/// The max number of networks that one endpoint routes for.
+pub const MAX_ROUTED_NETWORKS: usize = 16;
+
+/// The value of `ROUTERS`: the IPv4 networks for which an endpoint acts as a router (`skep.network.sources`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct RouterValue {
+    /// Pairs of network address and mask. An unused pair has the mask 0.
+    pub networks_be: [[u32; 2]; MAX_ROUTED_NETWORKS],
+}
+
+impl RouterValue {
+    #[inline(always)]
+    pub fn contains(&self, address_be: u32) -> bool {
+        let mut networks = self.networks_be.iter();
+        networks.any(|&[network_be, mask_be]| mask_be != 0 && address_be & mask_be == network_be)
+    }
+}
+
 /// The key of `BACKENDS`, which lists the backends of each VIP in consecutive slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
@@ -238,9 +275,11 @@ pub struct HolderValue {
 /// the agent is down and may have missed a failover, so replies use the flow's entry node instead.
 pub const HOLDER_TTL_S: u32 = 5;
 
-/// The `valid_lft` of a floating IP on its interface, in nanoseconds. The kernel may keep the address for
-/// this long after the lease ends.
-pub const ADDRESS_LIFETIME_NS: u64 = 10_000_000_000;
+/// The `valid_lft` of a floating IP on its interface, in seconds. The kernel may keep the address for this
+/// long after the lease ends.
+pub const ADDRESS_LIFETIME_S: u32 = 10;
+/// [`ADDRESS_LIFETIME_S`] in nanoseconds.
+pub const ADDRESS_LIFETIME_NS: u64 = ADDRESS_LIFETIME_S as u64 * 1_000_000_000;
 
 /// `LOCAL_ADDRESSES`: the addresses, besides loopback, at which the node's own sockets reach published ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -290,7 +329,7 @@ pub struct PublishedValue {
     /// last change, in units of 1/[`VERSIONS_PER_S`] s of CLOCK_MONOTONIC. Each change gets a higher version.
     /// Versions of different nodes are not comparable.
     pub version: u32,
-    /// The set in `ALLOWED` that a client must be in, or 0 if everybody may connect.
+    /// The set in `ALLOWED` that a client must be in, or 0 if all clients may connect.
     pub allowed: u32,
 }
 
@@ -412,6 +451,7 @@ const _: () = assert!(size_of::<Config>() == 44);
 const _: () = assert!(size_of::<InterfaceValue>() == 124);
 const _: () = assert!(size_of::<EndpointKey>() == 20);
 const _: () = assert!(size_of::<EndpointValue>() == 40);
+const _: () = assert!(size_of::<HostAliasValue>() == 32);
 const _: () = assert!(size_of::<NetworkValue>() == 56);
 const _: () = assert!(size_of::<PublishedValue>() == 48);
 const _: () = assert!(size_of::<TaskValue>() == 40);
@@ -452,6 +492,8 @@ mod pod {
         NetworkValue,
         EndpointKey,
         EndpointValue,
+        HostAliasValue,
+        RouterValue,
         BackendKey,
         BackendValue,
         NodeValue,

@@ -4,6 +4,7 @@
 //! `flow_eviction` chooses flows to evict. `local_access` lists the addresses at which local processes reach
 //! published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs to a
 //! kernel without BTF. `task_history` versions the task lists, and `flow_routes` finds displaced flows.
+//! `uplinks` lists the interfaces on which outside traffic arrives.
 
 pub mod backend_rows;
 pub mod btf_fallback;

@@ -2,14 +2,16 @@
 //! read its counters.
 //!
 //! - `attachments` attaches and upgrades the programs.
+//! - `previous_layout` finds the programs that an upgrade replaces.
 //! - `published_ports` writes published ports.
 //! - `deny_list` writes the banned clients.
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
 //! - `policy` admits resolved addresses, and counts violations.
-//! - `sockets` lets local processes reach published ports.
+//! - `socket_programs` lets local processes reach published ports.
 //! - `flow_sampling` samples packets for `skep flows`.
 //! - `route_announcer` announces flows that are not on the node that their hash selects.
+//! - `dsr_test_packets` reads the packets that test mode `dsr`.
 
 mod attachments;
 mod deny_list;
@@ -21,7 +23,7 @@ mod policy;
 mod previous_layout;
 mod published_ports;
 mod route_announcer;
-mod sockets;
+mod socket_programs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,13 +31,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aya::Ebpf;
-pub use dsr_test_packets::ForeignPackets;
-pub use liveness::Liveness;
 use skep_common::{FileError, chain};
-use skep_ebpf_common::{Config, DropReason, LAYOUT};
+use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 
 use crate::core::local_access::local_addresses;
-use crate::core::map_contents::{Contents, contents};
+use crate::core::map_contents::{Contents, contents, network_order};
 use crate::core::policy::{Actual, EgressNetworks};
 use crate::core::slot_allocator::ArrayContents;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
@@ -47,11 +47,13 @@ use crate::io::program_loader::{self, OBJECT, ObjectError, Program, Source};
 use crate::io::raw_map::RawMapError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
 use crate::io::typed_map::MapsError;
-use crate::io::{attach, bpffs, kernel_requirements};
+use crate::io::{attach, bpffs};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
+pub use dsr_test_packets::ForeignPackets;
 pub use flow_sampling::{FlowSample, Watch};
 pub use flows::FlowTables;
+pub use liveness::Liveness;
 pub use policy::ResolvedAddresses;
 use previous_layout::PreviousLayout;
 pub use route_announcer::FlowRoutes;
@@ -139,22 +141,15 @@ impl fmt::Debug for Datapath {
 impl Datapath {
     /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Pinned maps are
     /// left unchanged. A pinned program is replaced in place, unless it has the same build and constants.
+    /// `hook` is usually [`crate::kernel_hook`].
     ///
     /// # Errors
     /// See [`DatapathError`]. Programs that are already pinned keep forwarding.
-    pub fn open(config: DatapathConfig) -> Result<Self, DatapathError> {
-        Self::open_at(config, kernel_requirements::hook())
-    }
-
-    /// Like [`Datapath::open`], but uses `hook` regardless of the kernel's version.
-    ///
-    /// # Errors
-    /// See [`Datapath::open`].
-    pub fn open_at(config: DatapathConfig, hook: Hook) -> Result<Self, DatapathError> {
+    pub fn open(config: DatapathConfig, hook: Hook) -> Result<Self, DatapathError> {
         Self::open_build(config, hook, Build::EMBEDDED)
     }
 
-    /// Like [`Datapath::open_at`], but with the programs of another build. Upgrade tests use this.
+    /// Like [`Datapath::open`], but with the programs of another build. Upgrade tests use this.
     ///
     /// # Errors
     /// See [`Datapath::open`].
@@ -169,14 +164,7 @@ impl Datapath {
         maps::check(&pins)?;
         maps::share(&older, &pins)?;
         let source = source(build, &pins, config.max_flows, previous.as_ref());
-        let loaded = program_loader::load(&source, &constants).map_err(DatapathError::from);
-        let mut object = match loaded {
-            Ok(object) => object,
-            Err(error) => {
-                discard(&pins);
-                return Err(error);
-            }
-        };
+        let mut object = program_loader::load(&source, &constants).inspect_err(|_| discard(&pins))?;
         let mut maps = Maps::open(&mut object)?;
         if is_new {
             maps.begin_without_flows()?;
@@ -190,7 +178,7 @@ impl Datapath {
             constants,
             build,
             attached: BTreeSet::new(),
-            hook: previous.as_ref().map_or(hook, PreviousLayout::hook),
+            hook: previous.as_ref().map_or(hook, |previous| previous.hook),
             requested_hook: hook,
             sockets: BTreeSet::new(),
             older,
@@ -204,15 +192,6 @@ impl Datapath {
         Ok(datapath)
     }
 
-    fn source(&self) -> Source<'_> {
-        source(
-            self.build,
-            &self.pins,
-            self.config.max_flows,
-            self.previous.as_ref(),
-        )
-    }
-
     /// Makes the kernel's maps and attachments match `tables`. Entries are added before others are removed.
     ///
     /// # Errors
@@ -220,7 +199,7 @@ impl Datapath {
     /// interface or to publish a port are listed in the report instead.
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
         let mut report = SyncReport::default();
-        if !self.has_ipv6 && need_ipv6(tables) {
+        if !self.has_ipv6 && needs_ipv6(tables) {
             program_loader::load_v6(&mut self.object, &self.pins)?;
             self.has_ipv6 = true;
         }
@@ -291,7 +270,7 @@ impl Datapath {
     /// # Errors
     /// When the counters cannot be read.
     pub fn drops(&self) -> Result<Vec<(DropReason, u64)>, DatapathError> {
-        let counts = self.maps.drops()?;
+        let counts = self.maps.drops.sums(DROP_SLOTS)?;
         let named = DropReason::ALL
             .iter()
             .map(|r| (*r, counts.get(*r as usize).copied().unwrap_or(0)));
@@ -303,7 +282,7 @@ impl Datapath {
     /// # Errors
     /// When the counters cannot be read.
     pub fn counters(&self) -> Result<Counters, DatapathError> {
-        let counts = self.maps.counters()?;
+        let counts = self.maps.counters.sums(COUNTER_SLOTS)?;
         let at = |slot: usize| counts.get(slot).copied().unwrap_or(0);
         Ok(Counters {
             received: at(0),
@@ -365,12 +344,11 @@ impl Datapath {
     }
 }
 
-fn need_ipv6(tables: &Tables) -> bool {
-    let mut networks = tables.networks.iter();
+fn needs_ipv6(tables: &Tables) -> bool {
     !tables.published_v6.is_empty()
         || tables.nodes.iter().any(|node| node.underlay.is_ipv6())
         || tables.ingress.iter().any(|entry| entry.address.is_ipv6())
-        || networks.any(|network| network.subnet.addr().is_ipv6())
+        || tables.networks.iter().any(|entry| entry.subnet.addr().is_ipv6())
 }
 
 /// Reads the MAC addresses of the interfaces of floating IPs. The addresses are not cached, because the MAC
@@ -397,8 +375,8 @@ fn constants(config: &DatapathConfig) -> Result<Config, DatapathError> {
         host_ifindex: config.host_ifindex,
         mesh_vni: config.mesh_vni,
         mesh_vni_forwarded: config.mesh_vni_forwarded,
-        resolver_be: u32::from_ne_bytes(config.resolver.octets()),
-        mesh_address_be: u32::from_ne_bytes(config.mesh_address.octets()),
+        resolver_be: network_order(config.resolver),
+        mesh_address_be: network_order(config.mesh_address),
         host_mac: device::mac(config.host_peer_ifindex)?,
         control_port_be: config.control_port.to_be(),
         probe_port_be: config.probe_port.to_be(),
@@ -417,7 +395,7 @@ fn source<'a>(
         pins,
         max_flows,
         gated: previous.is_some(),
-        previous_flows: previous.and_then(PreviousLayout::flows).map(PathBuf::as_path),
+        previous_flows: previous.and_then(PreviousLayout::flows),
     }
 }
 

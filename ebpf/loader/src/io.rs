@@ -3,6 +3,7 @@
 pub mod allow_lists;
 pub mod attach;
 pub mod attach_point;
+mod bpf_syscall;
 pub mod bpffs;
 pub mod cgroup;
 mod clsact;
@@ -12,7 +13,7 @@ pub mod flows;
 pub mod kernel_requirements;
 mod link_update;
 pub mod maps;
-pub mod netns;
+pub mod netns_cookie;
 pub mod network_set;
 pub mod packet_socket;
 mod program_cache;

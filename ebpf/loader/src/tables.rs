@@ -136,8 +136,8 @@ pub struct RouterEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
-    /// The interface on which this node answers ARP for the floating IP while it holds the lease. 0 if the
-    /// node cannot hold it.
+    /// The interface on which this node responds to ARP for the floating IP while it holds the lease. 0 if
+    /// the node cannot hold the address.
     pub ifindex: u32,
     /// Whether the address serves only the ports that are published on it explicitly.
     pub dedicated: bool,

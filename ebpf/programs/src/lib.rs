@@ -4,20 +4,21 @@
 //! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and
 //! [`family`] covers the differences between IPv4 and IPv6. [`checksum`] and [`nat`] change headers.
 //! [`response`] and [`neighbour`] build replies. [`validate`] finds invalid packets, and [`flood`] detects
-//! SYN floods. [`mesh`] chooses a task. [`sampler`] samples packets for `skep flows`. [`sockets`] has the
-//! rules for the node's own sockets.
+//! SYN floods. [`mesh`] chooses a task. [`flow_sampler`] samples packets for `skep flows`.
+//! [`host_socket_rules`] decides how the node's own processes connect to published ports, and which ports
+//! they cannot bind.
 #![no_std]
 
 pub mod checksum;
 pub mod family;
 pub mod flood;
+pub mod flow_sampler;
 pub mod headers;
+pub mod host_socket_rules;
 pub mod mesh;
 pub mod nat;
 pub mod neighbour;
 pub mod packet;
 pub mod parse;
 pub mod response;
-pub mod sampler;
-pub mod sockets;
 pub mod validate;

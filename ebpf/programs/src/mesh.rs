@@ -18,8 +18,8 @@ use self::flow_search::phase;
 use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
 
-/// The max number of hops before a packet returns to its entry node. One hop leads to the row's first node,
-/// one to the first node according to a newer table, and one follows a flow route.
+/// The max number of hops before a packet returns to its entry node. The first hop leads to the row's first
+/// node. That node may redirect the packet if its table is newer. The last hop follows a flow route.
 pub const MAX_HOPS: u8 = 3;
 /// How many times the entry node may visit itself for one packet: once in each of the search phases `FIRST`,
 /// `ENTRY`, `OPEN` and `DELEGATE`.
@@ -157,7 +157,7 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     }
 }
 
-/// Whether this node's own copy of the row has this node in the same column as the entry node's copy.
+/// Whether this node and the entry node agree on this node's column in the row.
 #[inline(always)]
 fn is_expected<N: Node>(node: &mut N) -> bool {
     let column = usize::from(node.state().cursor.column);

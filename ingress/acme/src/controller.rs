@@ -12,7 +12,6 @@ use skep_manager::{Clock, ControlError, Manager};
 use skep_model::{PayloadKind, SecretOrConfigId};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::core::certificate::{CertificateError, bundle};
@@ -20,19 +19,19 @@ use crate::core::dns_record::Delay;
 use crate::core::domain_sets::{desired_certificates, routing_table};
 use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use crate::core::names::{Names, title};
-use crate::core::order_progress::Progress;
-use crate::core::order_status::{
+use crate::core::order_action::{
     ORDER_TIMEOUT, OrderAction, OrderFailure, PendingChallenge, gateway_applied_index, next_action,
 };
+use crate::core::order_progress::Progress;
 use crate::core::plan::{PlanInput, Step, plan};
 use crate::core::rate_limit::{self, Attempt};
 use crate::core::renewal::{Renewal, Renewals};
 use crate::core::settings::{Policy, Server, policy, port_error};
 use crate::io::acme::{Acme, AcmeError, ChallengeChoice};
-use dns::{DnsSolver, Readiness};
+use dns_solver::{DnsSolver, Readiness};
 use store::CertificateStore;
 
-mod dns;
+mod dns_solver;
 mod store;
 
 /// The time between two reconcile passes while no order is in flight. A change of the swarm's state starts a
@@ -124,10 +123,6 @@ impl Controller {
         }
     }
 
-    pub fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
-        self.manager.state()
-    }
-
     /// Runs all steps that are possible now. Returns how long to wait for the next pass.
     pub async fn reconcile(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
@@ -189,13 +184,12 @@ impl Controller {
         if is_busy {
             return backoff.max(BUSY_INTERVAL);
         }
-        let next = context
-            .inventory
-            .orders
-            .iter()
-            .map(|order| order.progress.next_at - context.now);
-        let next = next.filter_map(|seconds| u64::try_from(seconds).ok()).min();
-        next.map_or(IDLE_INTERVAL, Duration::from_secs)
+        let orders = context.inventory.orders.iter();
+        let next_retry = orders
+            .filter_map(|order| u64::try_from(order.progress.next_at - context.now).ok())
+            .min();
+        next_retry
+            .map_or(IDLE_INTERVAL, Duration::from_secs)
             .clamp(BUSY_INTERVAL, max_delay)
     }
 
@@ -205,28 +199,25 @@ impl Controller {
             self.propagated.remove(id);
             return Ok(self.store.remove(&context.state, kind, id, reason).await?);
         }
-        let Some(server) = context
-            .server
-            .as_ref()
-            .filter(|_| Instant::now() >= self.backoff_until)
-        else {
-            return Ok(());
+        // All other steps are skipped while ordering is off, and during the server's backoff.
+        let server = match &context.server {
+            Some(server) if Instant::now() >= self.backoff_until => server,
+            _ => return Ok(()),
         };
         match step {
-            Step::Remove { .. } => Ok(()),
+            Step::Remove { .. } => {}
             Step::Create { names } => {
-                self.create_order(context, &names, Progress::new(&server.url))
-                    .await
+                let progress = Progress::new(&server.url);
+                self.create_order(context, &names, progress).await?;
             }
             Step::Split { order, parts } => {
                 for (names, progress) in parts {
                     self.create_order(context, &names, progress).await?;
                 }
-                let reason = "its names are ordered apart";
-                Ok(self
-                    .store
+                let reason = "it was split into smaller orders";
+                self.store
                     .remove(&context.state, PayloadKind::Secret, &order.id, reason)
-                    .await?)
+                    .await?;
             }
             Step::Place {
                 order,
@@ -239,20 +230,13 @@ impl Controller {
                     names: order.names.clone(),
                 });
                 self.next_poll.remove(&order.id);
-                let placed = self.place_order(context, server, &order.names, replaces).await;
-                match placed {
-                    Ok(url) => Ok(self
-                        .save_progress(order, &order.progress.placed(&url, context.now))
-                        .await?),
-                    Err(error) => self.record_failure(context, order, error).await,
+                if let Err(error) = self.place_order(context, server, order, replaces).await {
+                    self.record_failure(context, order, error).await?;
                 }
             }
             Step::Advance { order } => {
-                if self
-                    .next_poll
-                    .get(&order.id)
-                    .is_some_and(|due| Instant::now() < *due)
-                {
+                let next_poll = self.next_poll.get(&order.id).copied();
+                if next_poll.is_some_and(|due| Instant::now() < due) {
                     return Ok(());
                 }
                 let advanced = self.advance(context, server, order).await;
@@ -262,15 +246,15 @@ impl Controller {
                     Err(_) => ORDER_BACKOFF,
                 };
                 self.next_poll.insert(order.id.clone(), Instant::now() + delay);
-                match advanced {
-                    Ok(_) => Ok(()),
-                    Err(error) => self.record_failure(context, order, error).await,
+                if let Err(error) = advanced {
+                    self.record_failure(context, order, error).await?;
                 }
             }
             Step::QueryRenewal { secret, certificate } => {
-                self.query_renewal(context, server, secret, certificate).await
+                self.query_renewal(context, server, secret, certificate).await?;
             }
         }
+        Ok(())
     }
 
     async fn create_order(
@@ -288,11 +272,13 @@ impl Controller {
         &mut self,
         context: &PassContext,
         server: &Server,
-        names: &Names,
+        order: &Order,
         replaces: Option<&str>,
-    ) -> Result<String, StepError> {
+    ) -> Result<(), StepError> {
         let acme = self.acme(context, server).await?;
-        Ok(acme.place_order(names, replaces).await?)
+        let url = acme.place_order(&order.names, replaces).await?;
+        let progress = order.progress.placed(&url, context.now);
+        Ok(self.store.save_progress(order, &progress).await?)
     }
 
     /// Advances a placed order by one step. Returns how long to wait for the next step.
@@ -314,11 +300,8 @@ impl Controller {
             Err(_) if is_late => return Err(StepError::TimedOut),
             state => state?,
         };
-        match next_action(
-            &state,
-            &context.inventory.challenge_responses,
-            context.applied_index,
-        ) {
+        let responses = &context.inventory.challenge_responses;
+        match next_action(&state, responses, context.applied_index) {
             // Abandon a timed-out order only if it is unfinished. A certificate that was issued while no
             // manager was running is still fetched.
             OrderAction::Wait
@@ -339,20 +322,16 @@ impl Controller {
                 return self.await_propagation(context, order, challenges).await;
             }
             OrderAction::Validate(_) => {
-                self.acme(context, server)
-                    .await?
-                    .request_validation(url, choice)
-                    .await?;
+                let acme = self.acme(context, server).await?;
+                acme.request_validation(url, choice).await?;
                 return Ok(ORDER_POLL_INTERVAL);
             }
             OrderAction::Finalize => {
                 let mut request = CertificateParams::new(order.names.iter().cloned().collect::<Vec<_>>())?;
                 request.distinguished_name = DistinguishedName::new();
                 let request = request.serialize_request(&KeyPair::from_pem(&private_key(order))?)?;
-                self.acme(context, server)
-                    .await?
-                    .finalize(url, request.der())
-                    .await?;
+                let acme = self.acme(context, server).await?;
+                acme.finalize(url, request.der()).await?;
             }
             OrderAction::Fetch => self.fetch(context, server, order).await?,
             OrderAction::Fail(error) => return Err(StepError::OrderFailed(error.clone())),
@@ -360,7 +339,7 @@ impl Controller {
         Ok(Duration::ZERO)
     }
 
-    /// Publishes the order's TXT records, if it needs any. Marks the order as propagated once they are
+    /// Publishes the order's TXT records, if it needs any. Marks the order as propagated once the records are
     /// visible. Returns how long to wait for the next step.
     async fn await_propagation(
         &mut self,
@@ -381,7 +360,7 @@ impl Controller {
                     error,
                     ..order.progress.clone()
                 };
-                self.save_progress(order, &progress).await?;
+                self.store.save_progress(order, &progress).await?;
                 Ok(DNS_POLL_INTERVAL)
             }
             Readiness::Delayed(domain, Delay::Fail(text)) => Err(StepError::OrderFailed(OrderFailure {
@@ -406,11 +385,8 @@ impl Controller {
         server: &Server,
         order: &Order,
     ) -> Result<(), StepError> {
-        let chain = self
-            .acme(context, server)
-            .await?
-            .fetch(&order.progress.url)
-            .await?;
+        let acme = self.acme(context, server).await?;
+        let chain = acme.fetch(&order.progress.url).await?;
         let (pem, certificate) = bundle(&chain, &private_key(order))?;
         if !order.names.is_subset(&certificate.names) || self.clock.now_s() >= certificate.not_after {
             return Err(StepError::WrongCertificate);
@@ -453,8 +429,8 @@ impl Controller {
     async fn acme(&mut self, context: &PassContext, server: &Server) -> Result<&mut Acme, StepError> {
         let acme = match self.acme.take().filter(|acme| acme.server() == server) {
             Some(acme) => acme,
-            None => match self.store.account(&context.state, server) {
-                Some(account) => Acme::open(server, &account, self.clock.clone()).await?,
+            None => match store::account(&context.state, &server.url) {
+                Some(secret) => Acme::open(server, &secret.spec.data, self.clock.clone()).await?,
                 None => {
                     let (acme, account) = Acme::register(server, self.clock.clone()).await?;
                     self.store.save_account(server, account).await?;
@@ -465,18 +441,18 @@ impl Controller {
         Ok(self.acme.insert(acme))
     }
 
-    /// Records an order's error. If the server refused the order, the order fails. Otherwise, it is retried
-    /// later.
+    /// Records an order's error. An order in flight survives a temporary error of the ACME server, and is
+    /// polled again later. Any other error fails the attempt, except an error of the manager, which is only
+    /// returned.
     async fn record_failure(
         &mut self,
         context: &PassContext,
         order: &Order,
         error: StepError,
     ) -> Result<(), StepError> {
-        let error = match error {
-            StepError::Control(error) => return Err(error.into()),
-            error => error,
-        };
+        if matches!(error, StepError::Control(_)) {
+            return Err(error);
+        }
         let text = chain(&error);
         let now = self.clock.now_s();
         tracing::warn!(names = title(&order.names), error = text, "order a certificate");
@@ -515,14 +491,7 @@ impl Controller {
                 ..order.progress.clone()
             }
         };
-        self.save_progress(order, &progress).await
-    }
-
-    async fn save_progress(&self, order: &Order, progress: &Progress) -> Result<(), StepError> {
-        if *progress != order.progress {
-            self.store.save_progress(order, progress).await?;
-        }
-        Ok(())
+        Ok(self.store.save_progress(order, &progress).await?)
     }
 }
 

@@ -14,7 +14,7 @@
 //! - [`renewal`]: when a certificate is renewed.
 //! - [`rate_limit`]: how many orders may be placed, and which go first.
 //! - [`plan`]: the next steps.
-//! - [`order_status`]: the next request to the ACME server for one order.
+//! - [`order_action`]: the next request to the ACME server for one order.
 //! - [`status`]: the rows of `skep gateway certificate ls`.
 
 pub mod certificate;
@@ -23,8 +23,8 @@ pub mod dns_record;
 pub mod domain_sets;
 pub mod inventory;
 pub mod names;
+pub(crate) mod order_action;
 pub mod order_progress;
-pub(crate) mod order_status;
 pub(crate) mod plan;
 pub(crate) mod rate_limit;
 pub(crate) mod renewal;

@@ -8,13 +8,13 @@
 //! challenge responses, and waits until all gateways have them, because the server may query any gateway.
 //! Finally it sends the public key and stores the certificate, which all gateways then receive.
 //!
-//! Names in a domain with a DNS provider are validated through TXT records instead (`controller/dns.rs`).
+//! Names in a domain with a DNS provider are validated through TXT records instead
+//! (`controller/dns_solver.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::run_while_leader;
-use skep_manager::{Clock, Manager};
+use skep_manager::{Clock, Manager, run_while_leader};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -30,14 +30,12 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Manages certificates whenever this node is the leader. Never returns.
 pub async fn run(manager: watch::Receiver<Option<Arc<Manager>>>, clock: Clock) {
-    run_while_leader(manager, |manager| {
-        reconcile_loop(Controller::new(manager, clock.clone()))
-    })
-    .await;
+    run_while_leader(manager, |manager| reconcile_loop(manager, clock.clone())).await;
 }
 
-async fn reconcile_loop(mut controller: Controller) {
-    let mut state = controller.state();
+async fn reconcile_loop(manager: Arc<Manager>, clock: Clock) {
+    let mut state = manager.state();
+    let mut controller = Controller::new(manager, clock);
     loop {
         state.mark_unchanged();
         let delay = controller.reconcile().await;

@@ -1,6 +1,6 @@
-//! Fuzzes the probes. Three nodes share one floating IP, and exchange their packets. An input is the
-//! parts of a packet that node 3 sends in addition. The packet is signed, because any node of the swarm has
-//! the key and may be hostile or of another version.
+//! Fuzzes the probes. Three nodes share one floating IP, and exchange their packets. The fuzzer's input
+//! replaces the parts of some packets from node 3. These packets are validly signed, because any node of the
+//! swarm has the key and may be hostile or of another version.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -121,7 +121,7 @@ fn run(parts: &[u8]) {
         "a packet without a signature opens"
     );
     let address = ([10, 0, 0, 1], 1).into();
-    let watched = ProbeSpec {
+    let spec = ProbeSpec {
         peers: NODES.map(|index| Peer { index, address }).to_vec(),
         leases: vec![lease()],
         ..ProbeSpec::default()
@@ -129,7 +129,7 @@ fn run(parts: &[u8]) {
     let mut nodes = NODES.map(|index| Node::new(index, index.into(), Duration::ZERO));
     nodes
         .iter_mut()
-        .for_each(|node| node.configure(&watched, Duration::ZERO));
+        .for_each(|node| node.configure(&spec, Duration::ZERO));
     // The parts arrive while the address has no holder yet, and again after node 1 has taken it.
     for step in 0..14 {
         let now = STEP * step;
@@ -179,7 +179,8 @@ fn check_honest(node: &Node) {
     if !withdrawn.is_empty() {
         reach("withdrawn");
     }
-    if node.lease_statuses().values().any(|held| held.holder == Some(1)) {
+    let statuses = node.lease_statuses();
+    if statuses.values().any(|status| status.holder == Some(1)) {
         reach("held");
     }
 }

@@ -3,7 +3,7 @@
 //! `core/lease/claiming.rs` decides who gets an address and when.
 //!
 //! The probes detect a dead node quickly, and the managers detect it slowly. The probes never move tasks.
-//! When several peers stop receiving from a node, it is *marked* as dead, and lookups skip its tasks until
+//! When several peers stop receiving from a node, that node is *marked* as dead. Lookups skip its tasks until
 //! it responds again. Each node keeps its own marks, in memory only. Leases on addresses need no manager
 //! either. The managers only configure which nodes may hold an address and which nodes vote.
 //!

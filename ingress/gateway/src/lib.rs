@@ -2,7 +2,7 @@
 //! HTTPS requests. `core/labels.rs` reads the labels, `core/table.rs` finds the router for a request, and
 //! `io/limits.rs` limits slow or greedy clients.
 //!
-//! The crate knows nothing of Docker or Raft. The node's agent sends a running gateway its whole
+//! The crate knows nothing of Docker or Raft. The node's agent sends a running gateway its complete
 //! configuration. In reading order:
 //! - [`feed`] defines the messages from the agent.
 //! - [`core`] has the pure functions for labels, rules, middlewares and the routing table.

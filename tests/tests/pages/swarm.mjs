@@ -162,7 +162,7 @@ export const SHOP_TRAFFIC = [
   edge("shop_api", "shop_cache", 1100000),
   edge("shop_api", "shop_search", 240000),
   edge("", "mail", 5000),
-  edge("shop_api", "", 900, 14, "internal network has no way out"),
+  edge("shop_api", "", 900, 14, "internal network has no external connectivity"),
 ];
 
 /** 100 nodes with 1,000 tasks of 40 services. */

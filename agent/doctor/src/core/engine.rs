@@ -13,7 +13,7 @@ const INSTALL_REMEDY: &str = "install the Docker Engine, for example: apt instal
 #[derive(Debug, Default)]
 pub struct UnitStatus {
     pub is_installed: bool,
-    /// systemd gave up starting the unit, or keeps restarting it.
+    /// Whether systemd gave up starting the unit, or keeps restarting it.
     pub has_failed: bool,
     /// What dockerd logged last.
     pub last_log_line: Option<String>,
@@ -39,16 +39,15 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
 /// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the
 /// host is not in a swarm yet.
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
-    let blocker = listening.blocker.as_ref().filter(|_| is_pre_install);
-    let blocker = blocker.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
-    let tcp_bypass = (!listening.tcp.is_empty()).then(|| {
-        Finding::warning(
-            "docker-tcp",
-            tcp_bypass_warning(&listening.tcp),
-            TCP_BYPASS_REMEDY,
-        )
-    });
-    blocker.into_iter().chain(tcp_bypass).collect()
+    let mut found = Vec::new();
+    if is_pre_install && let Some((text, remedy)) = &listening.blocker {
+        found.push(Finding::error("docker-socket", text, remedy));
+    }
+    if !listening.tcp.is_empty() {
+        let text = tcp_bypass_warning(&listening.tcp);
+        found.push(Finding::warning("docker-tcp", text, TCP_BYPASS_REMEDY));
+    }
+    found
 }
 
 /// Checks the Engine's version and settings. `is_pre_install` is true if Skep is not installed yet.
@@ -73,7 +72,11 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
              deletes all services, configs and secrets",
         ));
     } else if !info.live_restore && !is_pre_install {
-        found.push(no_live_restore());
+        found.push(Finding::warning(
+            "docker-live-restore",
+            "Docker's live-restore is off: a restart of Docker stops the containers of this node",
+            "add \"live-restore\": true to the settings in /etc/docker/daemon.json, then systemctl reload docker",
+        ));
     }
     // `native` is the counterpart of `vfs` in the containerd image store.
     if ["vfs", "native", "devicemapper"].contains(&info.storage_driver.as_str()) {
@@ -91,14 +94,6 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
         ));
     }
     found
-}
-
-fn no_live_restore() -> Finding {
-    Finding::warning(
-        "docker-live-restore",
-        "Docker's live-restore is off: a restart of Docker stops the containers of this node",
-        "add \"live-restore\": true to the settings in /etc/docker/daemon.json, then systemctl reload docker",
-    )
 }
 
 /// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Returns `None` for any other
@@ -144,7 +139,7 @@ mod tests {
 
     #[test]
     fn unresponsive_engine_gets_matching_remedy() {
-        let remedy = |silence: &UnitStatus| unresponsive("connection refused", silence);
+        let remedy = |unit: &UnitStatus| unresponsive("connection refused", unit);
         assert_eq!(remedy(&UnitStatus::default()).remedy, INSTALL_REMEDY);
         let stopped = UnitStatus {
             is_installed: true,

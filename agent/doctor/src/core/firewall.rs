@@ -9,8 +9,8 @@ use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
 use skep_network::core::links::HOST_NAME;
 
+use super::firewall_remedy::{Frontend, open_ports};
 use super::firewall_verdict::{Action, Packet, RuleMatch, Table, dropped_by};
-use super::open_ports::{self, Frontend};
 use super::{iptables, nft};
 
 /// Docker's chain for the user's own rules.
@@ -28,17 +28,17 @@ pub struct Facts {
     pub saved: Vec<String>,
     /// What `nft --json list ruleset` prints.
     pub ruleset: Value,
-    /// Interface towards the other nodes.
+    /// The interface that faces the other nodes.
     pub uplink: String,
     /// Protocols and ports on which other nodes reach this one.
     pub ports: Vec<(&'static str, u16)>,
     /// Addresses of the other nodes.
     pub peers: Vec<Ipv4Addr>,
-    /// Docker runs, so it has installed its rules.
+    /// Whether Docker runs, and has therefore installed its rules.
     pub docker_runs: bool,
-    /// The agent manages a swarm's network on this host.
+    /// Whether the agent manages a swarm's network on this host.
     pub is_member: bool,
-    /// All published ports of the swarm have allow lists.
+    /// Whether all published ports of the swarm have allow lists.
     pub has_allow_lists: bool,
 }
 
@@ -54,37 +54,35 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-/// Warns if rules could not be read. Another version of a command may have a different output format.
+/// Warns if rules could not be read, for example because another version of `nft` has a different output
+/// format.
 fn check_readable(facts: &Facts) -> Option<Finding> {
     let text = format!(
         "some rules of the firewall cannot be read, so it is unknown whether they block ports: {}",
         facts.read_errors.join("; ")
     );
-    let remedy = "run that command by hand, and see that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
+    let remedy = "run that command by hand, and check that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
     (!facts.read_errors.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
 }
 
 /// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already
 /// covers.
 fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
-    let saved = facts
-        .saved
-        .iter()
-        .filter_map(|saved| iptables::filter_table(saved, packet));
-    let mut tables: Vec<_> = saved.map(|table| ("iptables".to_string(), table)).collect();
-    let has_iptables = !tables.is_empty();
-    let others = nft::tables(&facts.ruleset, packet);
-    tables.extend(
-        others
-            .into_iter()
-            .filter(|(name, _)| !has_iptables || name != "ip filter"),
-    );
+    let mut tables = Vec::new();
+    for saved in &facts.saved {
+        tables.extend(iptables::filter_table(saved, packet).map(|table| ("iptables".to_string(), table)));
+    }
+    let mut nft_tables = nft::tables(&facts.ruleset, packet);
+    if !tables.is_empty() {
+        nft_tables.remove("ip filter");
+    }
+    tables.extend(nft_tables);
     tables
 }
 
 fn check_ports(facts: &Facts) -> Option<Finding> {
     let mut closed = Vec::new();
-    let mut culprit = None;
+    let mut first_drop = None;
     for &(protocol, port) in &facts.ports {
         let packet = Packet {
             protocol,
@@ -92,21 +90,21 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
             from: &facts.uplink,
             to: None,
         };
-        let mut dropped = tables(facts, &packet)
+        let dropped = tables(facts, &packet)
             .into_iter()
-            .filter_map(|(name, table)| Some((dropped_by(&table, packet.hook())?, name, table)));
-        if let Some(by) = dropped.next() {
+            .find_map(|(name, table)| Some((dropped_by(&table, packet.hook())?, name, table)));
+        if let Some(by) = dropped {
             closed.push((protocol, port));
-            culprit.get_or_insert(by);
+            first_drop.get_or_insert(by);
         }
     }
-    let (rule, name, table) = culprit?;
+    let (rule, name, table) = first_drop?;
     let names: Vec<String> = closed
         .iter()
         .map(|(protocol, port)| format!("{} {port}", protocol.to_uppercase()))
         .collect();
     let text = format!(
-        "the firewall closes {}, by which the nodes of a swarm reach each other: {rule}",
+        "the firewall closes {}, which the nodes of a swarm need to reach each other: {rule}",
         names.join(", ")
     );
     let has_ufw = facts.saved.iter().any(|saved| saved.contains(":ufw-user-input "));
@@ -116,13 +114,10 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
         "iptables" => Frontend::Iptables,
         table => Frontend::Nftables(table),
     };
+    let remedy = open_ports(&frontend, &facts.peers, &closed);
     Some(Finding {
         ports: closed.iter().map(|(_, port)| *port).collect(),
-        ..Finding::error(
-            "firewall-ports",
-            text,
-            open_ports::command(&frontend, &facts.peers, &closed),
-        )
+        ..Finding::error("firewall-ports", text, remedy)
     })
 }
 
@@ -138,17 +133,21 @@ fn zone(table: &Table) -> &str {
     zone.unwrap_or("public")
 }
 
-/// Returns the table and rule that drop a container's packet. Ignores iptables and firewalld, because Skep
-/// adds its own accept rules there. However, iptables is checked if dockerd runs without the `DOCKER-USER`
-/// chain that Skep's rules need.
+/// Returns the table and rule that drop a container's packet. Skips the tables to which the agent will add
+/// its own accept rules:
+/// - iptables, unless the packet is forwarded and dockerd runs without the `DOCKER-USER` chain that those
+///   rules need.
+/// - firewalld, until the node joins a swarm. After that, the agent should have added the rules.
 fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
-    let is_ours = |name: &str, table: &Table| match name {
+    let is_managed = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,
         FIREWALLD => !facts.is_member,
         _ => false,
     };
     let tables = tables(facts, packet);
-    let mut others = tables.into_iter().filter(|(name, table)| !is_ours(name, table));
+    let mut others = tables
+        .into_iter()
+        .filter(|(name, table)| !is_managed(name, table));
     others.find_map(|(name, table)| Some((name, dropped_by(&table, packet.hook())?)))
 }
 
@@ -160,14 +159,14 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
         to: Some(&facts.uplink),
     };
     let (name, rule) = blocking_rule(facts, &packet)?;
-    let text = format!("the firewall keeps containers on overlay networks from reaching the outside: {rule}");
+    let text = format!("the firewall blocks outbound traffic from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
         "iptables" => {
             "iptables -P FORWARD ACCEPT, or let Docker keep its rules (its option iptables)".to_string()
         }
         FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
         table => format!(
-            "let them out by the rules of table {table}: iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
+            "add to table {table}: iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
         ),
     };
     Some(Finding::error("firewall-forward", text, remedy))
@@ -182,11 +181,11 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
         to: None,
     };
     let (name, rule) = blocking_rule(facts, &packet)?;
-    let text = format!("the firewall keeps containers on overlay networks from their DNS: {rule}");
+    let text = format!("the firewall blocks DNS queries from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
         FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
         table => format!(
-            "let them in by the rules of table {table} (often in /etc/nftables.conf): iifname \"skep*\" ip daddr {RESOLVER} accept"
+            "add to table {table} (often in /etc/nftables.conf): iifname \"skep*\" ip daddr {RESOLVER} accept"
         ),
     };
     Some(Finding::error("firewall-dns", text, remedy))
@@ -196,11 +195,8 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
 /// bypass this chain.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     let blocks = |saved: &str, rule: &str| {
-        let mut words = rule
-            .split(' ')
-            .skip_while(|word| *word != "-j" && *word != "-g")
-            .skip(1);
-        match words.next() {
+        let mut words = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
+        match words.nth(1) {
             Some("DROP" | "REJECT") => true,
             Some(chain) => iptables::chain_rules(saved, chain)
                 .iter()

@@ -96,13 +96,12 @@ enum Verdict {
 /// Returns the rule that drops a packet at `hook`, if any. `table` already records which rules match that
 /// packet.
 pub fn dropped_by(table: &Table, hook: &str) -> Option<String> {
-    let entries = table.values().filter(|chain| chain.hook.as_deref() == Some(hook));
-    let mut dropped = entries.filter_map(|chain| match evaluate(table, &chain.rules) {
+    let mut base_chains = table.values().filter(|chain| chain.hook.as_deref() == Some(hook));
+    base_chains.find_map(|chain| match evaluate(table, &chain.rules) {
         Verdict::Dropped(rule) => Some(rule),
         Verdict::Undecided => chain.drop_policy.clone(),
         Verdict::Accepted => None,
-    });
-    dropped.next()
+    })
 }
 
 fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
@@ -110,6 +109,7 @@ fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
         if rule.match_result == RuleMatch::No {
             continue;
         }
+        // An iptables target that is not a chain, such as `LOG`, is non-terminating.
         let evaluate_chain = |chain: &String| {
             table
                 .get(chain)
@@ -138,9 +138,9 @@ fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
 mod tests {
     use super::*;
 
-    fn rule(fit: RuleMatch, action: Action) -> Rule {
+    fn rule(match_result: RuleMatch, action: Action) -> Rule {
         Rule {
-            match_result: fit,
+            match_result,
             action,
             text: "the rule".to_string(),
         }

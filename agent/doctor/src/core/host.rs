@@ -4,7 +4,7 @@
 //! packets that `rp_filter` drops.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use skep_host::core::disk_space::DiskSpace;
@@ -29,11 +29,11 @@ pub struct Facts {
     pub vxlan: Option<String>,
     pub has_bpffs: bool,
     pub has_cgroup2: bool,
-    /// Commands that are missing, with the package that has them.
+    /// Each missing command, with the package that provides it.
     pub missing_commands: Vec<(&'static str, &'static str)>,
     /// Why `nft` rejects Skep's rules.
     pub refused_rules: Option<String>,
-    /// The module directory of the running kernel exists.
+    /// Whether the module directory of the running kernel exists.
     pub has_modules: bool,
     pub disks: Vec<(PathBuf, DiskSpace)>,
     /// The directory in which synced writes were timed, and the duration of the fastest of a few small
@@ -56,42 +56,32 @@ pub struct Facts {
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = check_kernel(facts);
-    found.extend(facts.missing_commands.iter().map(|(command, package)| {
+    for (command, package) in &facts.missing_commands {
         let text = format!("the command {command} is not installed, and Skep needs it");
-        Finding::error(
-            "commands",
-            text,
-            format!("install the package {package}, for example: apt install {package}"),
-        )
-    }));
+        let remedy = format!("install the package {package}, for example: apt install {package}");
+        found.push(Finding::error("commands", text, remedy));
+    }
     found.extend(check_nft_rules(facts));
-    found.extend(
-        facts
-            .disks
-            .iter()
-            .filter_map(|(path, space)| check_disk_space(path, space)),
-    );
+    for (path, space) in &facts.disks {
+        found.extend(check_disk_space(path, space));
+    }
     found.extend(check_resources(facts));
     found.extend(check_network(facts));
-    found.extend(
-        facts
-            .certificate
-            .and_then(|life| check_certificate(life, facts.now)),
-    );
+    found.extend(check_certificate(facts));
     found
 }
 
 fn check_kernel(facts: &Facts) -> Vec<Finding> {
-    let remedy = "run Linux 6.1 or later, and Skep as root with all capabilities";
-    let lacks = facts
-        .kernel
-        .iter()
-        .map(|lack| Finding::error("kernel", lack, remedy));
-    let mut found: Vec<Finding> = lacks.collect();
-    found.extend(facts.vxlan.as_ref().map(|error| {
+    let mut found = Vec::new();
+    for missing in &facts.kernel {
+        let remedy = "run Linux 6.1 or later, and Skep as root with all capabilities";
+        found.push(Finding::error("kernel", missing, remedy));
+    }
+    if let Some(error) = &facts.vxlan {
         let text = format!("the kernel cannot create VXLAN devices, which carry overlay networks: {error}");
-        Finding::error("vxlan", text, "modprobe vxlan, or install a kernel that has it")
-    }));
+        let remedy = "modprobe vxlan, or install a kernel that has it";
+        found.push(Finding::error("vxlan", text, remedy));
+    }
     if !facts.has_bpffs {
         found.push(Finding::error(
             "bpffs",
@@ -112,40 +102,34 @@ fn check_kernel(facts: &Facts) -> Vec<Finding> {
 fn check_nft_rules(facts: &Facts) -> Option<Finding> {
     let reason = facts.refused_rules.as_ref()?;
     let text = format!(
-        "this host does not take Skep's firewall rules, so the network of this node does not come up: {reason}"
+        "this host rejects Skep's firewall rules, so the network of this node does not come up: {reason}"
     );
-    let remedy = match facts.has_modules {
-        true => {
-            "install a newer version of Skep, or an older one of nftables (nft --version shows the installed one)"
-        }
-        false => {
-            "reboot if the kernel was upgraded, because the modules of the running one are gone. Else install a newer version of Skep, or an \
-             older one of nftables"
-        }
+    let remedy = if facts.has_modules {
+        "install a newer version of Skep, or an older one of nftables (nft --version shows the installed one)"
+    } else {
+        "reboot if the kernel was upgraded, because the modules of the running one are gone. Else install a newer version of Skep, or an \
+         older one of nftables"
     };
     Some(Finding::error("nft", text, remedy))
 }
 
-fn check_disk_space(path: &std::path::Path, space: &DiskSpace) -> Option<Finding> {
+fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
     let path = path.display();
-    let megabytes = |bytes: u64| bytes >> 20;
-    let lacks = |free: Option<u64>, min| free.filter(|free| *free < min);
-    let text = if space.is_read_only {
-        format!("the disk of {path} is read-only")
-    } else if let Some(free) = lacks(space.bytes, MIN_FREE_BYTES) {
-        match megabytes(free) {
+    if space.is_read_only {
+        let text = format!("the disk of {path} is read-only");
+        let remedy = format!("check dmesg for the reason, then mount -o remount,rw the disk of {path}");
+        return Some(Finding::error("disk", text, remedy));
+    }
+    let text = if let Some(free) = space.bytes.filter(|free| *free < MIN_FREE_BYTES) {
+        match free >> 20 {
             0 => format!("the disk of {path} is full"),
-            free => format!("the disk of {path} has only {free} MB left"),
+            megabytes => format!("the disk of {path} has only {megabytes} MB left"),
         }
     } else {
-        let free = lacks(space.files, MIN_FREE_INODES)?;
+        let free = space.files.filter(|free| *free < MIN_FREE_INODES)?;
         format!("the disk of {path} can hold only {free} more files (inodes)")
     };
-    let remedy = if space.is_read_only {
-        format!("look for the reason in dmesg, then mount -o remount,rw the disk of {path}")
-    } else {
-        "docker system prune, or a larger disk".to_string()
-    };
+    let remedy = "docker system prune, or a larger disk";
     Some(Finding::error("disk", text, remedy))
 }
 
@@ -157,15 +141,11 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
             path.display(),
             took.as_millis()
         );
-        found.push(Finding::warning(
-            "disk-speed",
-            text,
-            "move that directory to a faster disk, such as an SSD",
-        ));
+        let remedy = "move that directory to a faster disk, such as an SSD";
+        found.push(Finding::warning("disk-speed", text, remedy));
     }
-    if let Some((used, limit)) = facts
-        .connections
-        .filter(|(used, limit)| used * 100 >= limit * TABLE_FULL_PERCENT)
+    if let Some((used, limit)) = facts.connections
+        && used * 100 >= limit * TABLE_FULL_PERCENT
     {
         let text = format!(
             "the kernel tracks {used} connections and can track {limit}: it drops new ones when the table is full"
@@ -177,7 +157,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
     if !facts.has_time_service {
         found.push(Finding::warning(
             "time",
-            "nothing sets this host's clock, and nodes whose clocks differ refuse each other's certificates",
+            "no time service synchronizes this host's clock, and nodes whose clocks differ refuse each other's certificates",
             "timedatectl set-ntp true. If there is no such service: apt install systemd-timesyncd",
         ));
     }
@@ -188,7 +168,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
 /// container needs an entry for each address that it talks to.
 fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
-        "the kernel knows {used} {family} neighbours and its limit is {limit}: when the table is full, containers and clients on the \
+        "the {family} neighbour table has {used} entries and its limit is {limit}: when it is full, containers and clients on the \
          local network cannot be reached"
     );
     let setting = format!("net.{family}.neigh.default.gc_thresh");
@@ -200,7 +180,7 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for (protocol, port) in &facts.ports_in_use {
         let protocol_name = protocol.to_uppercase();
-        let text = format!("something else uses {protocol_name} {port}, which Skep needs");
+        let text = format!("another process or device uses {protocol_name} {port}, which Skep needs");
         let flag = if *protocol == "tcp" { "t" } else { "u" };
         let remedy = format!(
             "stop what uses it: ss -l{flag}np 'sport = :{port}' names the process; ip -d link show type vxlan shows devices"
@@ -210,23 +190,21 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
     if let Some((interface, nodes)) = &facts.rp_filtered {
         let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let text = format!(
-            "packets of {} are dropped on {interface}: the way back leads through another interface, and rp_filter is strict",
+            "packets from {} are dropped on {interface}: the return route uses another interface, and rp_filter is strict",
             names.join(", ")
         );
-        found.push(Finding::error(
-            "rp-filter",
-            text,
-            format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2"),
-        ));
+        let remedy = format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2");
+        found.push(Finding::error("rp-filter", text, remedy));
     }
     found
 }
 
-fn check_certificate((issued, expires): (i64, i64), now: i64) -> Option<Finding> {
-    let left = expires - now;
+fn check_certificate(facts: &Facts) -> Option<Finding> {
+    let (issued, expires) = facts.certificate?;
+    let left = expires - facts.now;
     let text = if left <= 0 {
         format!(
-            "the certificate of this node expired {} ago, so no manager talks to it",
+            "the certificate of this node expired {} ago, so the managers reject its connections",
             format_duration(-left)
         )
     } else if left * CERT_EXPIRY_DIVISOR < expires - issued {
@@ -276,11 +254,11 @@ mod tests {
     #[test]
     fn reports_problems_not_reproducible_on_test_hosts() {
         assert!(check(&healthy()).is_empty());
-        let apart = Facts {
+        let no_cgroup2 = Facts {
             has_cgroup2: false,
             ..healthy()
         };
-        assert_eq!(only(&apart).id, "cgroup2");
+        assert_eq!(only(&no_cgroup2).id, "cgroup2");
         let slow = Facts {
             sync: Some(("/var/lib/skep".into(), Duration::from_millis(120))),
             ..healthy()
@@ -295,11 +273,11 @@ mod tests {
                 .remedy
                 .ends_with("net.ipv6.neigh.default.gc_thresh3=8192")
         );
-        let bare = Facts {
+        let no_vxlan = Facts {
             vxlan: Some("Operation not supported".to_string()),
             ..healthy()
         };
-        assert_eq!(only(&bare).id, "vxlan");
+        assert_eq!(only(&no_vxlan).id, "vxlan");
         let upgraded = Facts {
             refused_rules: Some("Could not process rule: No such file or directory".to_string()),
             ..healthy()

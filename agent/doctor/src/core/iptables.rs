@@ -28,13 +28,6 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
             table.entry(name.to_string()).or_default().rules.push(rule);
         }
     }
-    // A target that is not a chain is non-terminating, so evaluation continues with the next rule.
-    let chains: Vec<String> = table.keys().cloned().collect();
-    for rule in table.values_mut().flat_map(|chain| &mut chain.rules) {
-        if matches!(&rule.action, Action::Jump(target) if !chains.contains(target)) {
-            rule.action = Action::Continue;
-        }
-    }
     Some(table)
 }
 
@@ -60,20 +53,18 @@ fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
             continue;
         }
         let value = words.peek().copied().unwrap_or_default();
-        match word {
+        if word == "-j" || word == "-g" {
+            action = match value {
+                "ACCEPT" => Action::Accept,
+                "DROP" | "REJECT" => Action::Drop,
+                "RETURN" => Action::Return,
+                chain if word == "-g" => Action::Goto(chain.to_string()),
+                chain => Action::Jump(chain.to_string()),
+            };
             // The remaining options belong to the target.
-            "-j" | "-g" => {
-                action = match value {
-                    "ACCEPT" => Action::Accept,
-                    "DROP" | "REJECT" => Action::Drop,
-                    "RETURN" => Action::Return,
-                    chain if word == "-g" => Action::Goto(chain.to_string()),
-                    chain => Action::Jump(chain.to_string()),
-                };
-                break;
-            }
-            _ => match_result = match_result.min(match_option(word, value, packet).invert_if(is_inverted)),
+            break;
         }
+        match_result = match_result.min(match_option(word, value, packet).invert_if(is_inverted));
         is_inverted = false;
     }
     Rule {
@@ -98,16 +89,12 @@ fn match_option(option: &str, value: &str, packet: &Packet<'_>) -> RuleMatch {
     }
 }
 
+/// Whether `range` contains the port. The range is one port, or `first:last` with optional ends.
 fn has_port(range: &str, port: u16) -> bool {
     let (first, last) = range.split_once(':').unwrap_or((range, range));
-    let number = |text: &str, default| {
-        if text.is_empty() {
-            Ok(default)
-        } else {
-            text.parse()
-        }
-    };
-    matches!((number(first, 0), number(last, u16::MAX)), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+    let starts_before = first.is_empty() || first.parse::<u16>().is_ok_and(|first| first <= port);
+    let ends_after = last.is_empty() || last.parse::<u16>().is_ok_and(|last| port <= last);
+    starts_before && ends_after
 }
 
 #[cfg(test)]

@@ -31,13 +31,12 @@ pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     tables
 }
 
-fn table_and_chain(object: &Value, name: &str) -> Option<(String, String)> {
+/// Returns the names of the object's table and chain. `chain_key` is the field with the chain's name.
+fn table_and_chain(object: &Value, chain_key: &str) -> Option<(String, String)> {
     let family = object["family"].as_str()?;
-    let names = (
-        format!("{family} {}", str_field(object, "table")),
-        str_field(object, name).to_string(),
-    );
-    ["ip", "inet"].contains(&family).then_some(names)
+    let table = format!("{family} {}", str_field(object, "table"));
+    let chain = str_field(object, chain_key).to_string();
+    ["ip", "inet"].contains(&family).then_some((table, chain))
 }
 
 fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {
@@ -64,14 +63,10 @@ fn parse_rule(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> 
             });
             return rules.collect();
         }
+        let has_key = |kind: &str| !statement[kind].is_null();
         match_result = match_result.min(match statement.get("match") {
             Some(test) => match_expr(&test["left"], &test["right"], packet).invert_if(test["op"] == "!="),
-            None if ["counter", "log", "comment"]
-                .iter()
-                .any(|kind| !statement[kind].is_null()) =>
-            {
-                RuleMatch::Yes
-            }
+            None if ["counter", "log", "comment"].into_iter().any(has_key) => RuleMatch::Yes,
             None => RuleMatch::Maybe,
         });
     }
@@ -96,53 +91,38 @@ fn match_expr(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         let all = values.iter().map(|value| match_expr(left, value, packet));
         return all.max().unwrap_or(RuleMatch::No);
     }
-    let protocol = left["payload"]["protocol"].as_str();
+    let protocol = str_field(&left["payload"], "protocol");
     let interface = |name: Option<&str>| match (right.as_str(), name) {
         (Some(pattern), Some(name)) => match_interface(pattern, name),
         _ => RuleMatch::No,
     };
+    let is_other_protocol = !["ether", "ip", "th", packet.protocol].contains(&protocol);
     match (
-        &left["meta"]["key"],
-        &left["ct"]["key"],
-        &left["payload"]["field"],
+        left["meta"]["key"].as_str(),
+        left["ct"]["key"].as_str(),
+        left["payload"]["field"].as_str(),
     ) {
-        (Value::String(key), _, _) => match key.as_str() {
-            "iifname" | "iif" => interface(Some(packet.from)),
-            "oifname" | "oif" => interface(packet.to),
-            "l4proto" => RuleMatch::from_bool(right == packet.protocol),
-            "nfproto" => RuleMatch::from_bool(right == "ipv4"),
-            _ => RuleMatch::Maybe,
-        },
-        (_, Value::String(key), _) if key == "state" => RuleMatch::from_bool(right == "new"),
+        (Some("iifname" | "iif"), _, _) => interface(Some(packet.from)),
+        (Some("oifname" | "oif"), _, _) => interface(packet.to),
+        (Some("l4proto"), _, _) => RuleMatch::from_bool(right == packet.protocol),
+        (Some("nfproto"), _, _) => RuleMatch::from_bool(right == "ipv4"),
+        (_, Some("state"), _) => RuleMatch::from_bool(right == "new"),
         // The packet has not been NATed.
-        (_, Value::String(key), _) if key == "status" => RuleMatch::No,
-        (_, _, Value::String(field)) if field == "dport" => {
-            RuleMatch::from_bool([Some(packet.protocol), Some("th")].contains(&protocol))
-                .min(match_port(right, packet.port))
-        }
+        (_, Some("status"), _) => RuleMatch::No,
+        (_, _, Some("dport")) => RuleMatch::from_bool([packet.protocol, "th"].contains(&protocol))
+            .min(match_port(right, packet.port)),
         // A field of another protocol, such as IPv6.
-        (_, _, Value::String(_))
-            if !["ether", "ip", "th", packet.protocol]
-                .map(Some)
-                .contains(&protocol) =>
-        {
-            RuleMatch::No
-        }
+        (_, _, Some(_)) if is_other_protocol => RuleMatch::No,
         _ => RuleMatch::Maybe,
     }
 }
 
 fn match_port(right: &Value, port: u16) -> RuleMatch {
     let port = u64::from(port);
-    match (right.as_u64(), &right["range"]) {
-        (Some(number), _) => RuleMatch::from_bool(number == port),
-        (None, Value::Array(ends)) => match (
-            ends.first().and_then(Value::as_u64),
-            ends.get(1).and_then(Value::as_u64),
-        ) {
-            (Some(first), Some(last)) => RuleMatch::from_bool((first..=last).contains(&port)),
-            _ => RuleMatch::Maybe,
-        },
+    let range = &right["range"];
+    match (right.as_u64(), range[0].as_u64(), range[1].as_u64()) {
+        (Some(number), _, _) => RuleMatch::from_bool(number == port),
+        (_, Some(first), Some(last)) => RuleMatch::from_bool((first..=last).contains(&port)),
         // The value is the name of a set, so the result is unknown.
         _ => RuleMatch::Maybe,
     }

@@ -1,6 +1,8 @@
 //! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The
 //! worst findings come first, and a root cause is listed before its effects.
 
+use std::cmp::Reverse;
+
 use skep_model::api::finding::{Finding, Severity};
 
 /// Ids of findings that cause other findings, root cause first.
@@ -23,14 +25,10 @@ pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
             .position(|cause| *cause == id)
             .unwrap_or(ROOT_CAUSES.len())
     };
-    findings.sort_by(|a, b| {
-        let a_rank = rank(&a.id);
-        let b_rank = rank(&b.id);
-        (b.severity, a_rank, &a.id, &a.text).cmp(&(a.severity, b_rank, &b.id, &b.text))
-    });
+    findings.sort_by_cached_key(|f| (Reverse(f.severity), rank(&f.id), f.id.clone(), f.text.clone()));
     findings.dedup();
-    // Docker's own swarm uses the ports that Skep needs. Hide the port conflict, so that the user is not told
-    // to stop Docker.
+    // Docker's own swarm uses the ports that Skep needs. Hide the port conflict, because its remedy would
+    // be to stop Docker.
     if findings.iter().any(|finding| finding.id == "docker-swarm") {
         findings.retain(|finding| finding.id != "ports-in-use");
     }

@@ -19,7 +19,7 @@ pub async fn check() -> Option<Finding> {
 /// Returns a finding if the backup unit has failed. `query` yields the unit's `ActiveState`.
 async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
     let result = timeout(SYSTEMD_TIMEOUT, query).await;
-    let state = result.unwrap_or_else(|late| Err(late.into()));
+    let state = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
     let text = "the last nightly backup on this node failed";
     let remedy = "journalctl -u skep-backup shows why; then run systemctl start skep-backup";

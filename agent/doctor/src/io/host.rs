@@ -19,10 +19,11 @@ use skep_manager::{Clock, Identity};
 use skep_network::core::constants::VXLAN_PORT;
 use skep_network::io::links::Links;
 use skep_network::io::{namespace, nft, sysctl};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::agent_report::AgentReport;
+use crate::core::agent_report::MemberInfo;
 use crate::core::host::Facts;
 
 const BPFFS: &str = "/sys/fs/bpf";
@@ -44,33 +45,25 @@ const TIME_SERVICES: [&str; 9] = [
     "VBoxService",
     "vmtoolsd",
 ];
-/// Number of test writes. The fastest one counts, because any of them may have queued behind other I/O.
+/// The number of test writes. Only the fastest counts, because a write may have queued behind other I/O.
 const SYNC_SAMPLES: usize = 5;
 
-/// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is
-/// the agent's report, if the agent is running.
+/// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `member` is `None`
+/// unless the agent runs and the node is in a swarm.
 ///
 /// # Errors
 /// Fails if a standard source of information, such as `/proc`, cannot be read.
 pub async fn gather(
     state_dir: &Path,
     data_root: Option<&Path>,
-    agent_report: &AgentReport,
+    member: Option<&MemberInfo>,
 ) -> anyhow::Result<Facts> {
-    let directories: Vec<PathBuf> = [Some(state_dir), data_root]
-        .into_iter()
-        .flatten()
-        .map(existing_ancestor)
-        .collect();
-    let probe_dir = directories.first().cloned();
-    let sync = tokio::task::spawn_blocking(move || {
-        probe_dir
-            .map(|directory| measure_sync_latency(&directory))
-            .transpose()
-    });
-    let names = Identity::stored_claims(state_dir);
+    let probe_dir = existing_ancestor(state_dir);
+    let mut directories = vec![probe_dir.clone()];
+    directories.extend(data_root.map(existing_ancestor));
+    let sync = spawn_blocking(move || measure_sync_latency(&probe_dir).map(|took| (probe_dir, took)));
     // The agent reports an unreadable certificate itself.
-    let names = names.ok().flatten();
+    let claims = Identity::stored_claims(state_dir).ok().flatten();
     Ok(Facts {
         kernel: skep_ebpf_loader::check_kernel().err().unwrap_or_default(),
         vxlan: probe_vxlan().await.err().map(|error| format!("{error:#}")),
@@ -83,7 +76,7 @@ pub async fn gather(
         refused_rules: refused_rules().await,
         has_modules: has_modules(),
         disks: disks(&directories)?,
-        sync: sync.await.context("try the disk")??,
+        sync: Some(sync.await.context("measure the disk's latency")??),
         connections: conntrack_usage(),
         neighbours: [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")]
             .into_iter()
@@ -91,13 +84,13 @@ pub async fn gather(
             .collect(),
         has_time_service: has_time_service()?,
         // On a swarm member, Skep itself uses these ports.
-        ports_in_use: if names.is_none() {
+        ports_in_use: if claims.is_none() {
             ports_in_use()
         } else {
             Vec::new()
         },
-        rp_filtered: rp_filtered_peers(agent_report).await?,
-        certificate: names.map(|names| (names.issued, names.not_after)),
+        rp_filtered: rp_filtered_peers(member).await?,
+        certificate: claims.map(|claims| (claims.issued, claims.not_after)),
         now: Clock::default().now_s(),
     })
 }
@@ -126,11 +119,8 @@ async fn probe_vxlan() -> anyhow::Result<()> {
 
 /// The directory, or its nearest existing ancestor.
 fn existing_ancestor(directory: &Path) -> PathBuf {
-    let mut ancestors = directory.ancestors();
-    ancestors
-        .find(|path| path.is_dir())
-        .unwrap_or(Path::new("/"))
-        .to_path_buf()
+    let existing = directory.ancestors().find(|path| path.is_dir());
+    existing.unwrap_or(Path::new("/")).to_path_buf()
 }
 
 /// Free space of the directories, with one entry per file system.
@@ -138,12 +128,11 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
     let mut disks = Vec::new();
     let mut devices = Vec::new();
     for directory in directories {
-        let device = fs::metadata(directory)
-            .with_context(|| directory.display().to_string())?
-            .dev();
+        let name = || directory.display().to_string();
+        let device = fs::metadata(directory).with_context(name)?.dev();
         if !devices.contains(&device) {
             devices.push(device);
-            let space = system::disk_space(directory).with_context(|| directory.display().to_string())?;
+            let space = system::disk_space(directory).with_context(name)?;
             disks.push((directory.clone(), space));
         }
     }
@@ -152,10 +141,10 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
 
 /// Measures the latency of a synced write. This call blocks. Returns zero if the disk is not writable,
 /// because [`disks`] reports that case.
-fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
+fn measure_sync_latency(directory: &Path) -> anyhow::Result<Duration> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let Ok(mut file) = File::create(&path) else {
-        return Ok((directory.to_path_buf(), Duration::ZERO));
+        return Ok(Duration::ZERO);
     };
     let mut write = || {
         let start = Instant::now();
@@ -167,15 +156,12 @@ fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)>
     fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
     // A failed write means a full disk, which is reported separately.
     let fastest = times.ok().and_then(|times| times.into_iter().min());
-    Ok((directory.to_path_buf(), fastest.unwrap_or_default()))
+    Ok(fastest.unwrap_or_default())
 }
 
 /// Used and max conntrack entries. Returns `None` if conntrack is not loaded yet.
 fn conntrack_usage() -> Option<(u64, u64)> {
-    let read = |name| {
-        let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
-        text.trim().parse().ok()
-    };
+    let read = |name| read_number(&format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
     Some((read("count")?, read("max")?))
 }
 
@@ -183,12 +169,12 @@ fn conntrack_usage() -> Option<(u64, u64)> {
 fn neighbour_usage((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
     let counts = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
     let entries = counts.lines().nth(1)?.split_whitespace().next()?;
-    let limit = fs::read_to_string(format!("/proc/sys/net/{family}/neigh/default/gc_thresh3")).ok()?;
-    Some((
-        family,
-        u64::from_str_radix(entries, 16).ok()?,
-        limit.trim().parse().ok()?,
-    ))
+    let limit = read_number(&format!("/proc/sys/net/{family}/neigh/default/gc_thresh3"))?;
+    Some((family, u64::from_str_radix(entries, 16).ok()?, limit))
+}
+
+fn read_number(path: &str) -> Option<u64> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 fn has_time_service() -> anyhow::Result<bool> {
@@ -202,25 +188,23 @@ fn has_time_service() -> anyhow::Result<bool> {
 
 /// Ports that Skep needs but another process uses.
 fn ports_in_use() -> Vec<(&'static str, u16)> {
-    let is_taken = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
-    let all = Ipv4Addr::UNSPECIFIED;
-    let tcp = TcpListener::bind((all, DEFAULT_PORT)).err();
-    let mut taken: Vec<_> = tcp
-        .filter(is_taken)
-        .map(|_| ("tcp", DEFAULT_PORT))
-        .into_iter()
-        .collect();
+    let is_taken = |error: std::io::Error| error.kind() == ErrorKind::AddrInUse;
+    let mut taken = Vec::new();
+    if TcpListener::bind((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT)).is_err_and(is_taken) {
+        taken.push(("tcp", DEFAULT_PORT));
+    }
     for port in [skep_failover::DEFAULT_PORT, VXLAN_PORT] {
-        let udp = UdpSocket::bind((all, port)).err();
-        taken.extend(udp.filter(is_taken).map(|_| ("udp", port)));
+        if UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err_and(is_taken) {
+            taken.push(("udp", port));
+        }
     }
     taken
 }
 
 /// Finds the peers whose packets strict `rp_filter` drops, because the route to them uses another interface
 /// than the underlay.
-async fn rp_filtered_peers(agent_report: &AgentReport) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
-    let Some(member) = &agent_report.member else {
+async fn rp_filtered_peers(member: Option<&MemberInfo>) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
+    let Some(member) = member else {
         return Ok(None);
     };
     let links = Links::open()?;
@@ -234,11 +218,8 @@ async fn rp_filtered_peers(agent_report: &AgentReport) -> anyhow::Result<Option<
     }
     let mut filtered = Vec::new();
     for &peer in &member.peers {
-        if links
-            .egress_ifindex(peer)
-            .await?
-            .is_some_and(|interface| interface != underlay.index)
-        {
+        let egress = links.egress_ifindex(peer).await?;
+        if egress.is_some_and(|interface| interface != underlay.index) {
             filtered.push(peer);
         }
     }
@@ -271,9 +252,9 @@ mod tests {
             .unwrap();
         let identity = Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).unwrap();
         identity.store(dir.path(), None).unwrap();
-        let names = Identity::stored_claims(dir.path()).unwrap().unwrap();
+        let claims = Identity::stored_claims(dir.path()).unwrap().unwrap();
         let facts = Facts {
-            certificate: Some((names.issued, names.not_after)),
+            certificate: Some((claims.issued, claims.not_after)),
             now: Clock::default().now_s(),
             ..Facts::default()
         };

@@ -117,38 +117,29 @@ pub fn advertise(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpA
     Ok(chosen)
 }
 
-fn split_host_port(text: &str, port: u16) -> Result<(&str, u16), AddressError> {
-    if text.parse::<IpAddr>().is_ok() {
-        return Ok((text, port));
-    }
-    let bad = || AddressError::Port(text.to_string());
-    let Some((host, tail)) = text.rsplit_once(':') else {
-        return Ok((text.trim_matches(['[', ']']), port));
+fn split_host_port(text: &str, default_port: u16) -> Result<(&str, u16), AddressError> {
+    // The colons of an IPv6 address do not start a port.
+    let is_only_address = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
+    let (host, port) = match text.rsplit_once(':') {
+        Some(parts) if !is_only_address => parts,
+        _ => (text, ""),
     };
-    if text.ends_with(']') {
-        return Ok((text.trim_matches(['[', ']']), port));
-    }
-    let port = if tail.is_empty() {
-        port
-    } else {
-        tail.parse().map_err(|_| bad())?
+    let port = match port {
+        "" => default_port,
+        port => port.parse().map_err(|_| AddressError::Port(text.to_string()))?,
     };
     Ok((host.trim_matches(['[', ']']), port))
 }
 
 /// The interface's IPv4 addresses or, if it has none, its global IPv6 addresses.
 fn usable_addresses(interface: &Interface) -> Vec<IpAddr> {
-    let v4: Vec<IpAddr> = interface
-        .addresses
-        .iter()
-        .copied()
-        .filter(IpAddr::is_ipv4)
-        .collect();
+    let addresses = interface.addresses.iter().copied();
+    let v4: Vec<IpAddr> = addresses.clone().filter(IpAddr::is_ipv4).collect();
     if !v4.is_empty() {
         return v4;
     }
     let global = |a: &IpAddr| matches!(a, IpAddr::V6(v6) if !v6.is_loopback() && !v6.is_unicast_link_local());
-    interface.addresses.iter().copied().filter(global).collect()
+    addresses.filter(global).collect()
 }
 
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {

@@ -12,7 +12,7 @@ pub fn is_docker_bridge(interface: &str) -> bool {
         || id.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
-/// Splits a rule into words. Comments and log prefixes are quoted.
+/// Splits a rule into words. A quoted string, such as a comment or a log prefix, is one word.
 pub fn split_words(rule: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();

@@ -93,6 +93,7 @@ impl NodeAddresses {
         } else {
             SocketAddr::new(self.advertise.ip(), port)
         };
+        // An address that equals the old advertised address follows the new one, if the new one is local.
         let follows = |address: IpAddr| address == self.advertise.ip() && is_local(advertise.ip());
         let listen = named_listen.unwrap_or_else(|| {
             let address = match self.listen.ip() {

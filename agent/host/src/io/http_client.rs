@@ -46,14 +46,12 @@ fn causes(error: &reqwest::Error) -> String {
 pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
     // reqwest panics without a default provider. This call fails only if a provider is already installed.
     default_provider().install_default().ok();
-    let builder = Client::builder()
+    let mut builder = Client::builder()
         .user_agent(USER_AGENT_VALUE)
         .redirect(Policy::none());
-    let builder = if is_loopback(url) {
-        builder.no_proxy()
-    } else {
-        builder
-    };
+    if is_loopback(url) {
+        builder = builder.no_proxy();
+    }
     match roots.map(Certificate::from_pem_bundle).transpose()? {
         None => Ok(builder),
         Some(roots) if roots.is_empty() => Err(HttpError::NoRoots),

@@ -5,8 +5,10 @@ use std::process::Output;
 use anyhow::{Context, bail};
 use tokio::process::Command;
 
+/// Runs `systemctl` with these arguments.
+///
 /// # Errors
-/// systemctl fails. The error has its output.
+/// Fails if systemctl fails. The error includes its output.
 pub async fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     let output = call(arguments).await?;
     if !output.status.success() {
@@ -16,6 +18,8 @@ pub async fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether the unit is running.
+///
 /// # Errors
 /// Fails if systemctl cannot be run.
 pub async fn is_active(unit: &str) -> anyhow::Result<bool> {

@@ -14,7 +14,7 @@ use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
 use super::inventory::{Inventory, TaskContainer};
 use super::service_requirements::{has_host_data, has_variable_source, is_global};
 use super::serving_swarm::not_running_in_docker;
-use super::swarmkit::{OldService, OldSwarm};
+use super::swarmkit::{OldService, OldSwarm, OldTask};
 
 /// The inventory of each host, by node id.
 pub type Inventories = BTreeMap<NodeId, Inventory>;
@@ -92,10 +92,7 @@ impl Baseline {
     /// history determines which services ran.
     pub fn not_running_in_docker(&self, docker: &OldSwarm) -> Option<String> {
         let has_run = |service: &OldService| match self.is_empty() {
-            true => docker
-                .tasks
-                .iter()
-                .any(|task| task.service_id == service.id && task.has_run()),
+            true => docker.tasks_of(&service.id).any(OldTask::has_run),
             false => self
                 .services
                 .values()

@@ -48,6 +48,12 @@ pub struct Container {
     pub healthy_after: Option<Duration>,
 }
 
+impl Container {
+    pub fn belongs_to(&self, service: &ServiceSpec) -> bool {
+        self.service.as_ref() == Some(&service.name)
+    }
+}
+
 /// The measurements of one host. With the default value, the estimate uses only the services' settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HostMeasurements {
@@ -87,11 +93,7 @@ impl Downtime {
 
 /// Estimates the downtime of services that are stopped in one swarm and then started in the other.
 pub fn for_services(specs: &[&ServiceSpec], measured: &HostMeasurements) -> Downtime {
-    let is_included = |container: &&Container| {
-        specs
-            .iter()
-            .any(|spec| container.service.as_ref() == Some(&spec.name))
-    };
+    let is_included = |container: &&Container| specs.iter().any(|spec| container.belongs_to(spec));
     let mut downtime = Downtime::default();
     add_stop_time(
         &mut downtime,
@@ -126,9 +128,7 @@ fn add_stop_time<'a>(
     containers: impl Iterator<Item = &'a Container>,
 ) {
     let grace = |container: &Container| {
-        let spec = specs
-            .iter()
-            .find(|spec| container.service.as_ref() == Some(&spec.name));
+        let spec = specs.iter().find(|spec| container.belongs_to(spec));
         let configured = spec.and_then(|spec| spec.task.container.stop_grace_period);
         container
             .grace
@@ -136,10 +136,11 @@ fn add_stop_time<'a>(
             .unwrap_or(DEFAULT_STOP_GRACE_PERIOD)
     };
     let ignoring_signal = containers.filter(|container| container.ignores_stop_signal);
-    match ignoring_signal
-        .map(|own| (grace(own), own.service.as_ref().unwrap_or(&own.name)))
-        .max()
-    {
+    let waits = ignoring_signal.map(|container| {
+        let name = container.service.as_ref().unwrap_or(&container.name);
+        (grace(container), name)
+    });
+    match waits.max() {
         Some((time, name)) if time > ASSUMED_START_STOP_TIME => {
             downtime.add(
                 time,
@@ -168,12 +169,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         "assumed"
     };
     let reason = format!("the containers start ({count} of them, {source})");
-    downtime.add(
-        fastest_start
-            .unwrap_or(ASSUMED_START_STOP_TIME)
-            .saturating_mul(rounds),
-        &reason,
-    );
+    let start_time = fastest_start.unwrap_or(ASSUMED_START_STOP_TIME);
+    downtime.add(start_time.saturating_mul(rounds), &reason);
     let waits = specs
         .iter()
         .filter_map(|spec| Some((healthy_after(spec, measured)?, &spec.name)));
@@ -195,8 +192,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         .push("Not counted: the time that your programs need to finish and to get ready.".to_string());
 }
 
-/// Returns the number of tasks that must start on one host. Jobs count as zero, because nobody waits for
-/// them.
+/// Returns the number of tasks that must start on one host. Jobs count as zero, because no client waits
+/// for them.
 fn task_count(spec: &ServiceSpec) -> u64 {
     match mode_of(spec) {
         _ if is_job(spec) => 0,
@@ -212,7 +209,7 @@ fn healthy_after(spec: &ServiceSpec, measured: &HostMeasurements) -> Option<Dura
         measured
             .containers
             .iter()
-            .filter(|service_containers| service_containers.service.as_ref() == Some(&spec.name))
+            .filter(|container| container.belongs_to(spec))
     };
     if let Some(time) = service_containers()
         .filter_map(|container| container.healthy_after)
@@ -263,12 +260,16 @@ mod tests {
 
     #[test]
     fn a_host_waits_for_a_plain_container_and_a_group_does_not() {
-        let deaf = Container {
+        let ignores_signal = Container {
             ignores_stop_signal: true,
             ..container(None, 5200)
         };
         let measured = HostMeasurements {
-            containers: vec![container(Some("web"), 500), container(Some("web"), 900), deaf],
+            containers: vec![
+                container(Some("web"), 500),
+                container(Some("web"), 900),
+                ignores_signal,
+            ],
             cpus: 2,
             ..HostMeasurements::default()
         };

@@ -14,8 +14,9 @@ mod tests;
 
 use serde_json::{Value, json};
 
-use declarations::{Declarations, STACK_LABEL};
-use values::{put, remaining, text};
+use self::declarations::Declarations;
+use self::values::{put, remaining, text};
+use super::service_groups::STACK_LABEL;
 
 /// A stack file, and what the file cannot express.
 #[derive(Debug)]

@@ -16,13 +16,12 @@ use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
 use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum};
+use skep_network::core::address_set::{AddressSet, NOBODY};
 use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
 use self::host::{Filter, Port};
 pub use self::host::{HostRules, Listings};
-use skep_network::core::address_set::{AddressSet, NOBODY};
-
 use super::swarmkit::{OldService, OldSwarm};
 
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
@@ -125,11 +124,8 @@ impl Firewall {
         let name = &service.spec.name;
         let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &filtered_ports(old, service));
         let cannot_limit = |port: &&PortConfig| port.published_port == 0 || port.protocol() == Protocol::Sctp;
-        if let Some(port) = service
-            .ports
-            .iter()
-            .find(cannot_limit)
-            .filter(|_| clients != AddressSet::all())
+        if clients != AddressSet::all()
+            && let Some(port) = service.ports.iter().find(cannot_limit)
         {
             reasons.push(format!("Skep cannot limit port {}", port_name(port)));
         }

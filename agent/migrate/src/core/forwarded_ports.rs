@@ -12,9 +12,10 @@ use skep_orchestrator::network::allow_list::AllowLists;
 use skep_orchestrator::state::ClusterState;
 
 use super::firewall::rule::parse_addresses;
+use super::service_requirements::is_disabled;
 
 /// If this service label is `false`, none of the service's ports are forwarded.
-pub const LABEL: &str = "skep.migrate.pass-on";
+const LABEL: &str = "skep.migrate.pass-on";
 
 /// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the
 /// other ports.
@@ -37,12 +38,7 @@ pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<Forward
 
 /// Returns the port's protocol, or the reason why the port cannot be forwarded.
 fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
-    if service
-        .spec
-        .labels
-        .get(LABEL)
-        .is_some_and(|value| value == "false")
-    {
+    if is_disabled(&service.spec, LABEL) {
         return Err("set by its label");
     }
     if is_gateway(&service.spec) {
@@ -55,7 +51,7 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
         _ if port.published_port == 0 => Err("each task gets another port"),
         Protocol::Tcp => Ok(Transport::Tcp),
         Protocol::Udp => Ok(Transport::Udp),
-        Protocol::Sctp => Err("only TCP and UDP can be passed on"),
+        Protocol::Sctp => Err("only TCP and UDP can be forwarded"),
     }
 }
 
@@ -92,13 +88,13 @@ pub fn plan_notes(state: &ClusterState) -> Vec<String> {
     for service in state.services.values() {
         for port in &service.ports {
             let remark = match transport(service, port) {
-                Err(reason) => format!("is not passed on, because {reason}"),
+                Err(reason) => format!("is not forwarded, because {reason}"),
                 Ok(_) if port.publish_mode() == PublishMode::Host => {
-                    "sees clients' addresses, so it is passed on only between hosts in one layer-2 network"
+                    "sees clients' addresses, so it is forwarded only between hosts in one layer-2 network"
                         .to_string()
                 }
                 Ok(_) if would_trust_hosts(state, service) => {
-                    "is not passed on once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
+                    "is not forwarded once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
                 }
                 Ok(_) => {
                     hidden.insert(service.spec.name.as_str());
@@ -117,7 +113,7 @@ pub fn plan_notes(state: &ClusterState) -> Vec<String> {
     lines.sort();
     if !hidden.is_empty() {
         lines.push(format!(
-            "{}: in Skep, a client whose connection is passed on has the address of a host. If such a service trusts the hosts' \
+            "{}: in Skep, a client whose connection is forwarded has the address of a host. If such a service trusts the hosts' \
              addresses, give it the label {LABEL}=false",
             Vec::from_iter(hidden).join(", ")
         ));
@@ -155,10 +151,10 @@ mod tests {
             plan_notes(&state).concat()
         };
         assert!(
-            remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")
+            remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not forwarded")
         );
         assert!(
-            remarks_for("203.0.113.7").starts_with("proxy: in Skep, a client whose connection is passed on")
+            remarks_for("203.0.113.7").starts_with("proxy: in Skep, a client whose connection is forwarded")
         );
     }
 }

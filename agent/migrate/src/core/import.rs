@@ -61,26 +61,27 @@ pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeS
             .tasks
             .extend(tasks.map(|(id, task)| (id.clone(), task.clone())));
         for id in dependency_ids(&service.spec) {
-            state.networks.extend(
-                from.networks
-                    .get(id)
-                    .map(|found| (found.id.clone(), found.clone())),
-            );
-            state.secrets.extend(
-                from.secrets
-                    .get(id)
-                    .map(|found| (found.id.clone(), found.clone())),
-            );
-            state.configs.extend(
-                from.configs
-                    .get(id)
-                    .map(|found| (found.id.clone(), found.clone())),
-            );
+            if let Some(network) = from.networks.get(id) {
+                state.networks.insert(network.id.clone(), network.clone());
+            }
+            if let Some(secret) = from.secrets.get(id) {
+                state.secrets.insert(secret.id.clone(), secret.clone());
+            }
+            if let Some(config) = from.configs.get(id) {
+                state.configs.insert(config.id.clone(), config.clone());
+            }
         }
     }
 }
 
-fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+/// Returns the services among `ids` that `state` does not have.
+pub fn missing_services(state: &ClusterState, ids: &BTreeSet<ServiceId>) -> BTreeSet<ServiceId> {
+    let missing = ids.iter().filter(|id| !state.services.contains_key(*id));
+    missing.cloned().collect()
+}
+
+/// Returns the ids of the networks, secrets and configs that the service uses.
+pub fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let networks = networks_of(spec).iter().map(|network| network.target.as_str());
     networks.chain(references(&spec.task.container).map(|(_, reference)| reference.id.as_str()))
 }
@@ -112,7 +113,7 @@ pub fn import(
         .collect();
     let mut state = skep.clone();
     let mut import = Import::default();
-    for (id, what, change) in missing(from, skep) {
+    for (id, what, change) in missing_dependencies(from, skep) {
         if needed.contains(id) {
             import.add(&mut state, what, change)?;
         } else if scope == ImportScope::All
@@ -156,22 +157,16 @@ pub fn import(
 }
 
 /// Returns the id, the title and the create command of each network, secret and config that `skep` lacks.
-fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a str, String, Change)> {
+fn missing_dependencies<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a str, String, Change)> {
     let mut missing = Vec::new();
-    for (id, network) in from
-        .networks
-        .iter()
-        .filter(|(id, _)| !skep.networks.contains_key(*id))
-    {
+    let networks = from.networks.iter();
+    for (id, network) in networks.filter(|(id, _)| !skep.networks.contains_key(*id)) {
         let create = CreateNetwork {
             id: id.clone(),
             spec: network.spec.clone(),
         };
-        missing.push((
-            id.as_str(),
-            format!("network {}", network.spec.name),
-            Change::CreateNetwork(create),
-        ));
+        let what = format!("network {}", network.spec.name);
+        missing.push((id.as_str(), what, Change::CreateNetwork(create)));
     }
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let payloads = from.payloads(kind).iter();

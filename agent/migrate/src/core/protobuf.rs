@@ -195,6 +195,21 @@ impl<'a> Message<'a> {
         self.inner(bytes, name, reader)
     }
 
+    /// Like [`Message::message`], but skips the fields that `reader` does not read. Use this only for
+    /// observed state, never for settings.
+    pub fn partial_message<T>(
+        &mut self,
+        tag: u64,
+        name: &str,
+        reader: impl FnOnce(&mut Message<'a>) -> T,
+    ) -> T {
+        self.message(tag, name, |message| {
+            let value = reader(message);
+            message.skip_rest();
+            value
+        })
+    }
+
     fn inner<T>(&mut self, bytes: &'a [u8], name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let (value, issues) = read(bytes, reader);
         self.issues.extend(issues.into_iter().map(|issue| match issue {

@@ -7,6 +7,7 @@ use std::fmt;
 use skep_model::ServiceId;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
+/// The label with the name of the stack that an object belongs to.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// A set of stacks and standalone services that are connected through overlay networks.

@@ -1,6 +1,6 @@
 //! Determines what a service needs while its swarm is migrated host by host: which hosts have its data, which
-//! hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. `steps.rs` uses
-//! this to order the migration.
+//! hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. The results
+//! determine the order of the steps (`multi_host_steps.rs`).
 
 use std::collections::BTreeSet;
 
@@ -98,18 +98,15 @@ pub fn has_host_data(spec: &ServiceSpec) -> bool {
     host_data(spec).next().is_some()
 }
 
-fn is_disabled(spec: &ServiceSpec, label: &str) -> bool {
+/// Whether the service has this label with the value `false`.
+pub fn is_disabled(spec: &ServiceSpec, label: &str) -> bool {
     spec.labels.get(label).is_some_and(|value| value == "false")
 }
 
 /// Whether the service may run in both swarms at the same time.
 pub fn may_overlap(spec: &ServiceSpec) -> bool {
-    let has_data = spec
-        .task
-        .container
-        .mounts
-        .iter()
-        .any(|mount| holds_data(spec, mount));
+    let mounts = &spec.task.container.mounts;
+    let has_data = mounts.iter().any(|mount| holds_data(spec, mount));
     !has_data && !is_disabled(spec, OVERLAP_LABEL)
 }
 
@@ -148,18 +145,18 @@ pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) ->
     ids.filter(|id| state.nodes.contains_key(*id)).cloned().collect()
 }
 
+/// Whether the service should have long-running tasks.
+pub fn wants_tasks(spec: &ServiceSpec) -> bool {
+    !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0)
+}
+
 /// Whether the service should have running tasks, and the node is eligible for one of them.
 pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
-    let has_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
-    has_tasks && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
+    wants_tasks(spec) && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
 }
 
 pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
-    let constraints = spec
-        .task
-        .placement
-        .iter()
-        .flat_map(|placement| &placement.constraints);
-    let constraints: Vec<String> = constraints.cloned().collect();
-    constraint::first_unmet(&constraints, node).is_none()
+    let placement = spec.task.placement.as_ref();
+    let constraints = placement.map_or(&[][..], |placement| &placement.constraints);
+    constraint::first_unmet(constraints, node).is_none()
 }

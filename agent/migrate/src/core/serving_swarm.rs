@@ -9,13 +9,11 @@ use std::sync::Arc;
 use skep_model::*;
 use skep_network::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 use skep_orchestrator::backup::Backup;
-use skep_orchestrator::state::{
-    ClusterState, is_assigned, is_job, node_name, replicas_of, should_run, task_name,
-};
+use skep_orchestrator::state::{ClusterState, is_assigned, is_job, node_name, should_run, task_name};
 
 use super::forwarded_ports::{forwardable_ports, would_trust_hosts};
 use super::service_groups::groups;
-use super::service_requirements::{can_run_on, in_both_swarms, is_global};
+use super::service_requirements::{can_run_on, in_both_swarms, is_global, wants_tasks};
 use super::swarmkit::{OldService, OldSwarm, OldTask};
 
 /// Maps each service id to the ids of the nodes on which the service has a running task.
@@ -30,10 +28,7 @@ pub struct Side<'a> {
 }
 
 pub fn service_nodes_in_docker(old: &OldSwarm) -> ServiceNodes {
-    let running = old
-        .tasks
-        .iter()
-        .filter(|task| task.is_desired() && task.status.state() == TaskState::Running);
+    let running = old.tasks.iter().filter(|task| task.is_running());
     group_by_service(running.map(|task| (&task.service_id, &task.node_id)))
 }
 
@@ -191,12 +186,8 @@ pub fn not_running_after_undo(docker: &OldSwarm, last: &Backup, before: &Service
     let in_skep = service_nodes_in_skep(skep);
     let has_run = |service: &Service| before.contains_key(&service.id) || in_skep.contains_key(&service.id);
     let is_expected = |service: &&OldService| {
-        let spec = &service.spec;
-        let wants_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
-        wants_tasks
-            && skep
-                .service_named(&spec.name)
-                .is_some_and(|service| has_run(service))
+        let before_undo = skep.service_named(&service.spec.name);
+        wants_tasks(&service.spec) && before_undo.is_some_and(|service| has_run(service))
     };
     let mut expected = docker.services.iter().filter(is_expected);
     expected.find_map(|service| not_running_in_docker(docker, service, last.created_at))
@@ -209,11 +200,8 @@ pub(super) fn not_running_in_docker(
     service: &OldService,
     since: Timestamp,
 ) -> Option<String> {
-    let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
-    let has_started = |task: &OldTask| match task.status.state() {
-        TaskState::Running => task.is_desired(),
-        state => state == TaskState::Complete,
-    };
+    let tasks = || docker.tasks_of(&service.id);
+    let has_started = |task: &OldTask| task.is_running() || task.status.state() == TaskState::Complete;
     let is_starting = |task: &OldTask| {
         task.is_desired() && !task.node_id.is_empty() && task.status.state() < TaskState::Running
     };

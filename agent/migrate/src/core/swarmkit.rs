@@ -61,6 +61,12 @@ impl OldSwarm {
         old
     }
 
+    pub fn tasks_of<'a>(&'a self, service_id: &'a ServiceId) -> impl Iterator<Item = &'a OldTask> {
+        self.tasks
+            .iter()
+            .filter(move |task| task.service_id == *service_id)
+    }
+
     fn add(&mut self, kind: Kind, object: &[u8]) {
         let mut reader = ObjectReader {
             kind,

@@ -24,6 +24,7 @@ use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_allocated_ports;
 use super::firewall::{self, Firewall};
 use super::loss_notes::{Loss, Notes};
+use super::network_differences;
 use super::service_requirements::is_global;
 use super::swarmkit::OldSwarm;
 
@@ -62,8 +63,8 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 }
 
 /// # Errors
-/// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected
-/// objects are only noted as lost.
+/// Skep rejects the swarm's settings or a node, or `options.allowed` names an unknown service. Other
+/// rejected objects are only noted as lost.
 pub fn translate(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, TranslateError> {
     let old = &*before_drain(old);
     let firewall = firewall::combine(old, &options.firewalls, &options.allowed);
@@ -93,13 +94,8 @@ pub fn translate(old: &OldSwarm, options: &TranslateOptions) -> Result<Translati
     builder.note_standalone_containers();
     builder.await_nodes()?;
     builder.remove_superseded_nodes()?;
-    builder
-        .notes
-        .differences
-        .extend(super::network_differences::differences(
-            &builder.state,
-            &options.firewalls,
-        ));
+    let differences = network_differences::differences(&builder.state, &options.firewalls);
+    builder.notes.differences.extend(differences);
     let backup = Backup {
         created_at: old.last_changed_at,
         node_id: options.node_id.clone(),

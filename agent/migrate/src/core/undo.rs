@@ -20,7 +20,7 @@ use self::desired::{DesiredState, docker_node};
 use self::normalized::{
     Dependency, NormalizedState, comparable, is_same_network, stopped, with_hold_constraint,
 };
-pub use self::scope::{Scope, Services};
+pub use self::scope::Scope;
 pub use self::step::{Difference, Step, network_body};
 use super::loss_notes::Loss;
 use super::swarmkit::OldSwarm;
@@ -51,8 +51,10 @@ pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<
     comparison.compare_networks();
     comparison.compare_secrets_and_configs();
     comparison.compare_services();
-    comparison.compare_swarm_settings(skep);
-    comparison.compare_nodes(skep);
+    if scope.is_everything() {
+        comparison.compare_swarm_settings(skep);
+        comparison.compare_nodes(skep);
+    }
     let mut difference = comparison.difference;
     skep_only_features::add_notes(skep, docker, &desired.objects, scope, &mut difference.notes);
     difference.steps.sort_by_key(Step::rank);
@@ -78,9 +80,7 @@ impl Comparison<'_> {
     }
 
     fn is_removed(&self, service: &ServiceSpec) -> bool {
-        self.scope.prune
-            && self.scope.has_service(service)
-            && !self.desired.objects.services.contains_key(&service.name)
+        self.scope.is_everything() && !self.desired.objects.services.contains_key(&service.name)
     }
 
     /// Returns a Docker service that uses `dependency` and is not changed by any step.
@@ -131,8 +131,8 @@ impl Comparison<'_> {
                 self.create(Dependency::Network(name.clone()), step);
             }
         }
-        for (name, network) in current {
-            if self.scope.prune && self.scope.has_network(&network.spec) && !desired.contains_key(name) {
+        for name in current.keys() {
+            if self.scope.is_everything() && !desired.contains_key(name) {
                 self.remove(Dependency::Network(name.clone()));
             }
         }
@@ -156,8 +156,8 @@ impl Comparison<'_> {
                 }
             }
         }
-        for (key, spec) in current {
-            if self.scope.prune && self.scope.has_stack_of(&spec.labels) && !desired.contains_key(key) {
+        for key in current.keys() {
+            if self.scope.is_everything() && !desired.contains_key(key) {
                 self.remove(Dependency::Payload(key.0, key.1.clone()));
             }
         }
@@ -175,7 +175,7 @@ impl Comparison<'_> {
             let existing = current.services.get(name);
             let must_stop = existing
                 .is_some_and(|existing| !current.dependencies(existing).is_disjoint(&self.replaced))
-                || (self.scope.after_restart && desired.non_restarting.contains(name));
+                || (self.scope.is_after_restart() && desired.non_restarting.contains(name));
             let matches_spec = |spec: &ServiceSpec| {
                 !must_stop
                     && existing.is_some_and(|existing| comparable(existing, spec) == comparable(spec, spec))
@@ -222,7 +222,7 @@ impl Comparison<'_> {
     }
 
     fn compare_swarm_settings(&mut self, skep: &ClusterState) {
-        let Some(cluster) = skep.cluster.as_ref().filter(|_| self.scope.settings) else {
+        let Some(cluster) = &skep.cluster else {
             return;
         };
         let current = self.docker.cluster.spec.with_defaults();
@@ -246,7 +246,7 @@ impl Comparison<'_> {
     }
 
     fn compare_nodes(&mut self, skep: &ClusterState) {
-        for node in self.scope.nodes.iter().filter_map(|id| skep.nodes.get(id)) {
+        for node in skep.nodes.values() {
             let name = node_name(node).to_string();
             let Some(current) = docker_node(self.docker, node) else {
                 let text = format!("node {name}: the Docker swarm does not have it");

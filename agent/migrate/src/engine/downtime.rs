@@ -3,7 +3,6 @@
 //! start. Changes nothing. `core/downtime.rs` computes the estimate.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use skep_client::json::{list, text};
-use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd::property;
 use skep_model::ServiceSpec;
 use skep_orchestrator::state::ClusterState;
@@ -28,7 +26,7 @@ const HEALTH_LOG_LEN: usize = 5;
 /// Fails if the Docker Engine does not respond.
 pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime> {
     let specs: Vec<&ServiceSpec> = state.services.values().map(|service| &service.spec).collect();
-    let measured = measure_containers(&engine_socket(None), &specs).await?;
+    let measured = measure_containers(&specs).await?;
     Ok(downtime::for_host(
         &specs,
         &measured,
@@ -36,13 +34,12 @@ pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime>
     ))
 }
 
-/// Inspects the running containers of this host, and checks which images of `specs` are missing. `socket` is
-/// the Docker Engine's.
+/// Inspects the running containers of this host, and checks which images of `specs` are missing.
 ///
 /// # Errors
 /// Fails if the Docker Engine does not respond.
-pub async fn measure_containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result<HostMeasurements> {
-    let api = EngineApi(socket);
+pub async fn measure_containers(specs: &[&ServiceSpec]) -> anyhow::Result<HostMeasurements> {
+    let api = EngineApi::local();
     let info = api.get("/info").await?;
     let major = text(&info["ServerVersion"])
         .split('.')
@@ -81,8 +78,9 @@ fn measure_container(inspected: &Value) -> Container {
         |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", state["Pid"])).unwrap_or_default();
     let status = read_proc("status");
     let checks = list(&state["Health"]["Log"]);
-    let first_good = checks.iter().find(|check| check["ExitCode"] == 0);
-    let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG_LEN);
+    let first_success = checks.iter().find(|check| check["ExitCode"] == 0);
+    // A full log may have dropped the first successful check.
+    let first_success = first_success.filter(|_| checks.len() < HEALTH_LOG_LEN);
     // An init process such as tini has no signal handler, but it waits for signals and forwards them.
     let has_init = inspected["HostConfig"]["Init"] == true || read_proc("wchan").contains("sigtimedwait");
     let signal = config["StopSignal"].as_str().unwrap_or("SIGTERM");
@@ -95,7 +93,7 @@ fn measure_container(inspected: &Value) -> Container {
         grace: config["StopTimeout"].as_u64().map(Duration::from_secs),
         start: duration_between(&inspected["Created"], &state["StartedAt"]),
         health: serde_json::from_value(config["Healthcheck"].clone()).ok(),
-        healthy_after: first_good.and_then(|check| duration_between(&state["StartedAt"], &check["End"])),
+        healthy_after: first_success.and_then(|check| duration_between(&state["StartedAt"], &check["End"])),
     }
 }
 

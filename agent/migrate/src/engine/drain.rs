@@ -7,14 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_model::{Availability, ServiceSpec};
 use skep_orchestrator::backup::Backup;
 
 use super::engine_api::EngineApi;
 use super::retry::retry;
-use super::{inventory, progress, reverse_sync};
+use super::{agent_api, inventory};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::AVAILABILITY_LABEL;
 
@@ -50,22 +49,21 @@ pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
 
 /// Unlocks Docker's swarm if needed. With autolock, the swarm is locked after each start of Docker.
 pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
-    let socket = engine_socket(None);
-    if EngineApi(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
+    let api = EngineApi::local();
+    if api.get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
         return Ok(());
     }
     let key = json!({"UnlockKey": old.cluster.unlock_key});
-    EngineApi(&socket)
-        .post("/swarm/unlock", &key, None)
+    api.post("/swarm/unlock", &key, None)
         .await
         .context("unlock the Docker swarm")
 }
 
 async fn update_docker_node(old: &OldSwarm, change: impl Fn(&mut serde_json::Value)) -> anyhow::Result<()> {
     unlock(old).await?;
-    let socket = engine_socket(None);
+    let api = EngineApi::local();
     let path = format!("/nodes/{}", old.read_from);
-    let update = async || reverse_sync::update(EngineApi(&socket), &path, None, &change).await;
+    let update = async || api.update(&path, None, &change).await;
     retry(UPDATE_TIMEOUT, update)
         .await
         .context("update this node in Docker Swarm")
@@ -76,7 +74,7 @@ pub async fn in_skep(swarm: &Backup) -> anyhow::Result<()> {
     say!("stopping the tasks in Skep");
     let path = format!("/nodes/{}", swarm.node_id);
     let update = async || {
-        let mut node = progress::get(&path).await?;
+        let mut node = agent_api::get(&path).await?;
         node["Spec"]["Availability"] = json!("drain");
         let path = format!("{path}/update?version={}", node["Version"]["Index"]);
         skep_client::post::<IgnoredAny>(&path, &node["Spec"]).await
@@ -97,11 +95,8 @@ async fn wait_until_stopped<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) ->
     let timeout = STOP_TIMEOUT + Duration::from_nanos(grace.unwrap_or_default().unsigned_abs());
     retry(timeout, async || {
         let containers = inventory::containers().await?;
-        match containers
-            .iter()
-            .filter_map(inventory::task)
-            .find(|task| task.is_running)
-        {
+        let mut tasks = containers.iter().filter_map(inventory::task);
+        match tasks.find(|task| task.is_running) {
             Some(task) => bail!("a task of {} is stopping", task.service_name),
             None => Ok(()),
         }

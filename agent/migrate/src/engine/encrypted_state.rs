@@ -86,23 +86,23 @@ mod tests {
     #[test]
     fn the_state_opens_only_with_its_key_and_both_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let parcel = SealedState {
+        let sealed = SealedState {
             file: dir.path().join("state"),
             key: dir.path().join("etc/key"),
         };
-        assert!(parcel.load().unwrap().is_none());
+        assert!(sealed.load().unwrap().is_none());
         let backup = Backup {
             created_at: 1,
             node_id: "swordfish".into(),
             state: Default::default(),
         };
-        parcel.store(&backup).unwrap();
-        assert!(!String::from_utf8_lossy(&disk::read(&parcel.file).unwrap()).contains("swordfish"));
-        assert_eq!(parcel.load().unwrap().unwrap().node_id, "swordfish");
-        disk::remove(&parcel.key).unwrap();
-        assert!(parcel.load().err().unwrap().to_string().contains("is missing"));
-        parcel.store(&backup).unwrap();
-        parcel.delete().unwrap();
-        assert!(!parcel.exists() && !parcel.key.exists());
+        sealed.store(&backup).unwrap();
+        assert!(!String::from_utf8_lossy(&disk::read(&sealed.file).unwrap()).contains("swordfish"));
+        assert_eq!(sealed.load().unwrap().unwrap().node_id, "swordfish");
+        disk::remove(&sealed.key).unwrap();
+        assert!(sealed.load().err().unwrap().to_string().contains("is missing"));
+        sealed.store(&backup).unwrap();
+        sealed.delete().unwrap();
+        assert!(!sealed.exists() && !sealed.key.exists());
     }
 }

@@ -3,16 +3,15 @@
 use serde_json::Value;
 use skep_client::json::{list, text};
 use skep_docker::engine::create::label;
-use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 
 use super::engine_api::EngineApi;
 use crate::core::inventory::{Inventory, TaskContainer, anonymous_volumes};
 
 pub async fn read() -> anyhow::Result<Inventory> {
-    let socket = engine_socket(None);
-    let volumes = EngineApi(&socket).get("/volumes").await?;
-    let images = EngineApi(&socket).get("/images/json").await?;
+    let api = EngineApi::local();
+    let volumes = api.get("/volumes").await?;
+    let images = api.get("/images/json").await?;
     let is_local = |volume: &&Value| {
         volume["Driver"] == "local"
             && volume["Options"]
@@ -46,12 +45,8 @@ pub fn show_anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a 
 
 /// All containers of this host, including stopped ones.
 pub async fn containers() -> anyhow::Result<Vec<Value>> {
-    Ok(list(
-        &EngineApi(&engine_socket(None))
-            .get("/containers/json?all=true")
-            .await?,
-    )
-    .to_vec())
+    let containers = EngineApi::local().get("/containers/json?all=true").await?;
+    Ok(list(&containers).to_vec())
 }
 
 /// Parses a task's container. Returns `None` if the container belongs to no service, or to one of Skep's

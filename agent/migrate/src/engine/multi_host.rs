@@ -2,8 +2,7 @@
 //! manager, which goes last.
 //!
 //! In reading order:
-//! - `crate::core::steps` orders the steps, and `multi_host/format.rs` describes them (`plan`, `status`, the
-//!   summary).
+//! - `core/multi_host_steps.rs` orders the steps, and `multi_host/format.rs` describes them to the user.
 //! - `multi_host/progress_record.rs` persists the progress between two runs.
 //! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the
 //!   requests of `multi_host/protocol.rs` there.
@@ -30,6 +29,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use skep_client::json::{list, text};
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::{Node, NodeId, NodeState, ServiceId, TaskState};
@@ -37,22 +37,22 @@ use skep_orchestrator::state::node_name;
 
 use self::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
 pub use self::progress_record::MigrationRecord;
-use self::protocol::{HostRequest, Swarm};
-use skep_client::json::{list, text};
-use skep_host::docker_socket::engine_socket;
-
 use self::progress_record::{Host, Phase};
+use self::protocol::{HostRequest, Swarm};
 use self::step::first_not_running;
+use super::docker_daemon::is_in_docker_swarm;
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
-use super::progress::{self, Counts};
+use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::retry::retry;
-use super::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, is_in_docker_swarm};
+use super::status_report::{self, Counts};
+use super::swarm_reader::SwarmReader;
 use super::{inventory, verify};
 use crate::core::import::{ImportError, name_collisions};
+use crate::core::multi_host_steps::Step;
+use crate::core::plan_output;
 use crate::core::service_groups::Group;
 use crate::core::service_requirements::may_overlap;
-use crate::core::steps::Step;
 use crate::core::swarmkit::{OldSwarm, OldTask};
 
 /// Prevents two commands from coordinating the same migration.
@@ -106,13 +106,9 @@ async fn open(
     record.local_host()?;
     say!("checking {} hosts", record.hosts.len());
     let mut migrator = Migrator::connect(swarm_dir, record, reader).await?;
-    let facts = migrator.fetch_statuses().await?;
-    if let Some(host) = migrator
-        .record
-        .hosts
-        .iter()
-        .find(|host| !facts[&host.id].is_active_in(Swarm::Docker))
-    {
+    let statuses = migrator.fetch_statuses().await?;
+    let is_inactive = |host: &&Host| !statuses[&host.id].is_active_in(Swarm::Docker);
+    if let Some(host) = migrator.record.hosts.iter().find(is_inactive) {
         bail!(
             "{} does not work in this Docker swarm. If a migration is in progress, continue on the host where it started",
             host.name
@@ -122,7 +118,7 @@ async fn open(
         address: host.address,
     };
     migrator.record.inputs.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
-    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    let inventories = migrator.inventories().await?;
     migrator.set_volumes(inventories);
     Ok(migrator)
 }
@@ -130,7 +126,7 @@ async fn open(
 /// Lists the swarm's hosts. The addresses come from Docker's API, because the files often have 0.0.0.0 or
 /// 127.0.0.1 as a manager's address.
 async fn list_hosts(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
-    let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
+    let listed = EngineApi::local().get("/nodes").await;
     let listed = listed.context(
         "the Docker swarm does not respond. A swarm that no longer works needs `skep migrate rescue`",
     )?;
@@ -175,7 +171,11 @@ fn lock() -> anyhow::Result<File> {
 
 /// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command
 /// fails.
-pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+pub async fn plan(
+    swarm_dir: PathBuf,
+    mut reader: SwarmReader,
+    ssh_options: SshOptions,
+) -> anyhow::Result<()> {
     match open(swarm_dir.clone(), reader.clone(), ssh_options).await {
         Ok(mut migrator) => {
             show_plan(&mut migrator, None).await?;
@@ -184,10 +184,12 @@ pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptio
         }
         Err(error) if MigrationRecord::path(&swarm_dir).exists() => Err(error),
         Err(error) => {
-            let mut reader = reader;
             let old = reader.read_quietly(&swarm_dir)?;
             let local_node = old.nodes.iter().find(|node| node.id == old.read_from);
-            say!("{}\n", reader.plan(&old, &reader.translate(&old, local_node)?));
+            say!(
+                "{}\n",
+                plan_output::render(&old, &reader.translate(&old, local_node)?)
+            );
             Err(error.context("nothing was changed, and the migration could not start"))
         }
     }
@@ -195,15 +197,9 @@ pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptio
 
 async fn show_plan(migrator: &mut Migrator, until: Option<&str>) -> anyhow::Result<ObservedState> {
     let observed = migrator.observe().await?;
-    let measured = migrator
-        .call_all(&migrator.record.hosts, |_| HostRequest::Measure)
-        .await?;
-    let ids = migrator.record.hosts.iter().map(|host| host.id.clone());
-    say!(
-        "{}\n",
-        format::plan(migrator, &observed, &ids.zip(measured).collect(), until)
-    );
-    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    let measured = migrator.query_all(HostRequest::Measure).await?;
+    say!("{}\n", format::plan(migrator, &observed, &measured, until));
+    let inventories = migrator.inventories().await?;
     let hosts = migrator.record.hosts.iter();
     inventory::show_anonymous_volumes(hosts.map(|host| (host.name.as_str(), &inventories[&host.id])));
     Ok(observed)
@@ -213,7 +209,7 @@ pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOpt
     let record = MigrationRecord::load(&swarm_dir)?.context("no migration is in progress")?;
     say!("{}", format::phase(&record));
     match record.phase {
-        Phase::Done => return progress::show().await,
+        Phase::Done => return status_report::show().await,
         // Skep's swarm may be gone already.
         Phase::Undoing { .. } => return Ok(()),
         _ => {}
@@ -263,7 +259,7 @@ pub async fn run(
     match migrator.record.phase {
         Phase::Done => {
             say!("All hosts have moved already.");
-            progress::show().await?;
+            status_report::show().await?;
             if migrator.record.baseline.is_empty() {
                 return Ok(());
             }
@@ -276,14 +272,12 @@ pub async fn run(
     if has_begun {
         say!("{}", format::phase(&migrator.record));
         confirm(consent.yes, "Continue the migration?")?;
-        migrator
-            .call_all::<()>(&migrator.record.hosts, |_| HostRequest::StartServices)
-            .await?;
+        migrator.broadcast(HostRequest::StartServices).await?;
         migrator.read_firewalls().await?;
         migrator.forget_removed_services().await?;
     } else {
         let observed = show_plan(&mut migrator, until.as_deref()).await?;
-        migrator.reader.check(&observed.docker, &consent)?;
+        consent.check(&observed.docker)?;
         confirm(consent.yes, "Take these steps?")?;
         let managers = migrator.record.hosts.iter().filter(|host| host.is_manager());
         migrator
@@ -363,15 +357,16 @@ async fn run_steps(
         // Retry, because the check fails while a service update is in progress.
         let observed = retry(SWARM_TIMEOUT, async || {
             let observed = migrator.observe().await?;
-            migrator
-                .reader
-                .check(&observed.docker, consent)
-                .map(|()| observed)
+            consent.check(&observed.docker).map(|()| observed)
         });
         let observed = observed.await?;
-        let sides = observed.migration_state(&migrator.record);
-        let step = sides.steps(until).into_iter().next().context("no step is left")?;
-        say!("\n{}", format::step(&sides, &step, None));
+        let migration = observed.migration_state(&migrator.record);
+        let step = migration
+            .steps(until)
+            .into_iter()
+            .next()
+            .context("no step is left")?;
+        say!("\n{}", format::step(&migration, &step, None));
         let ids = |groups: Vec<Group>| {
             groups
                 .into_iter()
@@ -398,7 +393,22 @@ fn pending_reason(observed: &ObservedState, record: &MigrationRecord) -> Option<
         .keys()
         .filter(|id| !docker.contains_key(*id));
     first_not_running(observed, record, &moved.cloned().collect())
-        .or_else(|| undo::starting_in_docker(observed, record))
+        .or_else(|| starting_in_docker(observed, record))
+}
+
+/// Describes a task that Docker Swarm is still starting. Only services that ran before are considered.
+fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
+    let hosts = observed.hosts_in(Swarm::Docker);
+    let is_starting = |task: &&OldTask| {
+        let is_new = task.node_id.is_empty() && task.status.err.is_empty();
+        let is_placed = (is_new || hosts.contains(&task.node_id)) && task.desired_state == TaskState::Running;
+        is_placed
+            && record.service_nodes.contains_key(&task.service_id)
+            && task.status.state() < TaskState::Running
+    };
+    let task = observed.old.tasks.iter().find(is_starting)?;
+    let title = observed.old.titles.get(task.service_id.as_str())?;
+    Some(format!("a task of the {title} is starting in Docker Swarm"))
 }
 
 fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
@@ -409,10 +419,8 @@ fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
 }
 
 fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result<()> {
-    let (recorded, current): (BTreeSet<NodeId>, BTreeSet<NodeId>) = (
-        record.hosts.iter().map(|host| host.id.clone()).collect(),
-        old.nodes.iter().map(|node| node.id.clone()).collect(),
-    );
+    let recorded: BTreeSet<&NodeId> = record.hosts.iter().map(|host| &host.id).collect();
+    let current: BTreeSet<&NodeId> = old.nodes.iter().map(|node| &node.id).collect();
     match recorded.symmetric_difference(&current).next() {
         Some(id) => bail!(
             "the node {id} has joined or left Docker Swarm since the migration started: its nodes must stay the same"
@@ -425,11 +433,8 @@ fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result
 async fn finish(migrator: &mut Migrator) -> anyhow::Result<()> {
     say!("\nWaiting for the last tasks.");
     let missing = |observed: &ObservedState, record: &MigrationRecord| {
-        first_not_running(
-            observed,
-            record,
-            &observed.skep.services.keys().cloned().collect(),
-        )
+        let services = observed.skep.services.keys().cloned().collect();
+        first_not_running(observed, record, &services)
     };
     // If this wait times out, the final check lists the missing tasks without waiting again.
     let timeout = match migrator.wait_until(TASK_TIMEOUT, missing).await {
@@ -443,16 +448,12 @@ async fn finish(migrator: &mut Migrator) -> anyhow::Result<()> {
     SealedState::beside(&migrator.swarm_dir).delete()?;
     migrator.enter_phase(Phase::Done)?;
     say!("\nAll hosts have moved.");
-    progress::show_after(&migrator.record.before).await?;
+    status_report::show_after(&migrator.record.before).await?;
     say!("\n{}", format::undo_hint(&migrator.swarm_dir));
     migrator.verify(timeout).await
 }
 
-pub async fn undo(
-    swarm_dir: PathBuf,
-    ssh_options: SshOptions,
-    options: super::undo::Options,
-) -> anyhow::Result<()> {
+pub async fn undo(swarm_dir: PathBuf, ssh_options: SshOptions, options: UndoOptions) -> anyhow::Result<()> {
     let _lock = lock()?;
     let reader = SwarmReader::new(SourceOptions::newest(options.key_file)).await?;
     open(swarm_dir, reader, ssh_options)

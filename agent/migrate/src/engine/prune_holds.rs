@@ -105,8 +105,8 @@ pub async fn release() -> anyhow::Result<()> {
         say!("No task uses these now. The stopped container {name} keeps them until you remove it:");
         hold.lines().iter().for_each(|line| say!("  {line}"));
     }
-    let socket = engine_socket(None);
-    let engine = &Engine::new(socket.clone());
+    let api = EngineApi::local();
+    let engine = &Engine::new(api.0.clone());
     let remove = |hold| async move { engine.remove(&container_name(hold)).await };
     stream::iter(&holds)
         .map(Ok)
@@ -117,9 +117,7 @@ pub async fn release() -> anyhow::Result<()> {
         .iter()
         .all(|container| container["Image"] != EMPTY_IMAGE)
     {
-        EngineApi(&socket)
-            .delete(&format!("/images/{EMPTY_IMAGE}"))
-            .await?;
+        api.delete(&format!("/images/{EMPTY_IMAGE}")).await?;
     }
     Ok(())
 }
@@ -141,10 +139,10 @@ fn parse_holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
 
 /// Resolves image names to ids. Skips the images that this host does not have.
 async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
-    let socket = engine_socket(None);
+    let api = EngineApi::local();
     let mut ids = BTreeSet::new();
     for image in images {
-        match EngineApi(&socket).find(&format!("/images/{image}/json")).await {
+        match api.find(&format!("/images/{image}/json")).await {
             // The name is not a valid image reference.
             Err(error) if error.is::<EngineApiError>() => {}
             found => ids.extend(found?.map(|image| text(&image["Id"]))),
@@ -162,9 +160,8 @@ async fn ensure_empty_image(holds: &[Hold]) -> anyhow::Result<()> {
 }
 
 async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
-    let socket = engine_socket(None);
     let path = format!("/containers/create?name={name}");
-    let created = EngineApi(&socket).post(&path, body, None).await;
+    let created = EngineApi::local().post(&path, body, None).await;
     created.with_context(|| format!("create the container {name}"))
 }
 

@@ -1,4 +1,4 @@
-//! Repeats an action of `skep migrate` until it succeeds, and tells the user what the command waits for.
+//! Repeats an action of `skep migrate` until it succeeds, and prints what the command waits for.
 
 use std::time::Duration;
 

@@ -7,19 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use skep_client::json::text;
-use skep_client::post_long_running;
 use skep_host::say;
 use skep_model::{ClusterSpec, PayloadKind, ServiceSpec};
-use skep_orchestrator::backup::{Backup, BackupKey};
-use skep_orchestrator::feature_level;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::engine_api::{EngineApi, EngineApiError};
 use crate::core::undo::{Difference, Step, network_body};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The max attempts for an update that conflicts with a concurrent change by Docker.
-const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// The max number of rounds of comparing and applying the remaining steps.
 const MAX_ROUNDS: u32 = 3;
 /// How long to retry creating a network. Docker rejects the request while it is still removing the containers
@@ -29,20 +24,6 @@ const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
 /// How long tasks may take to stop, in addition to their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Returns the state of this manager's swarm, with all secrets. Changes nothing, and writes nothing to disk.
-///
-/// # Errors
-/// This host is not a Skep manager, or the swarm has no leader.
-pub async fn skep_state() -> anyhow::Result<Backup> {
-    let key = BackupKey::new(rand::random());
-    let sealed = post_long_running(
-        "/skep/backup/own-key",
-        json!({"key": key.text()}).to_string().into(),
-    )
-    .await?;
-    Ok(Backup::open(&sealed, &key, feature_level::LATEST)?)
-}
 
 /// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a
 /// request with a timeout but still execute it. So after a failure, this compares again and applies the
@@ -66,10 +47,11 @@ pub async fn write_with_retry(
 
 /// Applies the steps once. If Docker rejects a step, the others are still applied.
 async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
+    let api = EngineApi(socket.to_path_buf());
     let mut failures = Vec::new();
     for step in &difference.steps {
         say!("{step}");
-        let Err(error) = apply_step(EngineApi(socket), step).await else {
+        let Err(error) = apply_step(&api, step).await else {
             continue;
         };
         if !error.is::<EngineApiError>() {
@@ -87,13 +69,13 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
         "Docker has refused these steps:\n  {}",
         failures.join("\n  ")
     );
-    reset_rollback_specs(EngineApi(socket), difference).await
+    reset_rollback_specs(&api, difference).await
 }
 
 /// Sends a no-op update to each service that was stopped and then updated. Otherwise the service's previous
 /// spec would be the stopped one, and `docker service rollback` would stop the service again. Skips services
 /// with pending tasks, because Docker would never schedule those tasks after an update.
-async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> anyhow::Result<()> {
+async fn reset_rollback_specs(api: &EngineApi, difference: &Difference) -> anyhow::Result<()> {
     let end = Instant::now() + SCHEDULING_DELAY;
     for step in &difference.steps {
         let Step::UpdateService {
@@ -109,25 +91,20 @@ async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> an
                 && matches!(task["Status"]["State"].as_str(), Some("new" | "pending"))
         };
         if !tasks(api, &spec.name).await?.iter().any(is_pending) {
-            update(
-                api,
-                &object_path(api, "/services", &spec.name).await?,
-                None,
-                |_| {},
-            )
-            .await?;
+            let path = object_path(api, "/services", &spec.name).await?;
+            api.update(&path, None, |_| {}).await?;
         }
     }
     Ok(())
 }
 
-async fn tasks(api: EngineApi<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
+async fn tasks(api: &EngineApi, service: &str) -> anyhow::Result<Vec<Value>> {
     let id = find_id(api, "/services", service).await?;
     let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
     api.filtered("/tasks", "service", &id).await
 }
 
-async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
+async fn apply_step(api: &EngineApi, step: &Step) -> anyhow::Result<()> {
     match step {
         Step::RemoveService(name) => remove(api, "/services", name).await,
         Step::StopService(spec) => {
@@ -145,9 +122,13 @@ async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
         }
         Step::LabelPayload(kind, spec) => {
             let path = object_path(api, collection_path(*kind), &spec.name).await?;
-            update(api, &path, None, |current| current["Labels"] = json!(spec.labels)).await
+            api.update(&path, None, |current| current["Labels"] = json!(spec.labels))
+                .await
         }
-        Step::UpdateSwarm(spec) => update(api, "/swarm", None, |current| set_settings(current, spec)).await,
+        Step::UpdateSwarm(spec) => {
+            api.update("/swarm", None, |current| set_settings(current, spec))
+                .await
+        }
         Step::UpdateService { spec, .. } => update_service(api, spec, 0).await,
         Step::CreateService(spec) => {
             let login = spec.task.container.registry_auth.as_deref();
@@ -155,46 +136,14 @@ async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
                 .await
         }
         Step::UpdateNode { id, spec, .. } => {
-            update(api, &format!("/nodes/{id}"), None, |current| {
-                *current = json!(spec)
-            })
-            .await
+            api.update(&format!("/nodes/{id}"), None, |current| *current = json!(spec))
+                .await
         }
-    }
-}
-
-/// Changes the spec of the object at `path`. Tries again if the object's version has changed meanwhile.
-///
-/// # Errors
-/// Fails if the Engine does not respond, or rejects the update.
-pub async fn update(
-    api: EngineApi<'_>,
-    path: &str,
-    login: Option<&str>,
-    change: impl Fn(&mut Value),
-) -> anyhow::Result<()> {
-    let mut object = api.get(path).await?;
-    let mut tries = 1;
-    loop {
-        let version = object["Version"]["Index"].take();
-        let mut spec = object["Spec"].take();
-        change(&mut spec);
-        let Err(error) = api
-            .post(&format!("{path}/update?version={version}"), &spec, login)
-            .await
-        else {
-            return Ok(());
-        };
-        object = api.get(path).await?;
-        if object["Version"]["Index"] == version || tries == MAX_UPDATE_ATTEMPTS {
-            return Err(error);
-        }
-        tries += 1;
     }
 }
 
 /// Updates a Docker service to `spec`. `force` is added to the service's `ForceUpdate` counter.
-async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
+async fn update_service(api: &EngineApi, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
     let path = object_path(api, "/services", &spec.name).await?;
     let new = with_ids(api, spec).await?;
     let change = |current: &mut Value| {
@@ -204,7 +153,8 @@ async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> a
         current.clone_from(&new);
         current["TaskTemplate"]["ForceUpdate"] = json!(count + force);
     };
-    update(api, &path, spec.task.container.registry_auth.as_deref(), change).await
+    api.update(&path, spec.task.container.registry_auth.as_deref(), change)
+        .await
 }
 
 /// Replaces the swarm's spec, but keeps its certificate authority settings, which Skep does not have.
@@ -217,7 +167,7 @@ fn set_settings(current: &mut Value, spec: &ClusterSpec) {
 
 /// Returns the spec as JSON, with Docker's ids for its secrets and configs. Networks need no ids, because
 /// Docker finds them by name.
-async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
+async fn with_ids(api: &EngineApi, spec: &ServiceSpec) -> anyhow::Result<Value> {
     let mut spec = spec.clone();
     let container = &mut spec.task.container;
     let all = [
@@ -238,7 +188,7 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
 
 /// Waits until the service's tasks have stopped. The wait has a timeout, because a node that is down never
 /// reports that its tasks have ended.
-async fn wait_until_stopped(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
+async fn wait_until_stopped(api: &EngineApi, spec: &ServiceSpec) -> anyhow::Result<()> {
     let grace = spec.task.container.stop_grace_period.unwrap_or_default();
     let end = Instant::now() + STOP_TIMEOUT + Duration::from_nanos(grace.unsigned_abs());
     let is_active = |task: &Value| {
@@ -272,29 +222,27 @@ fn collection_path(kind: PayloadKind) -> &'static str {
     }
 }
 
-async fn remove(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
-    match find_id(api, kind, name).await? {
-        Some(id) => api.delete(&format!("{kind}/{id}")).await,
+async fn remove(api: &EngineApi, collection: &str, name: &str) -> anyhow::Result<()> {
+    match find_id(api, collection, name).await? {
+        Some(id) => api.delete(&format!("{collection}/{id}")).await,
         None => Ok(()),
     }
 }
 
-async fn object_path(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
-    let id = find_id(api, kind, name).await?;
-    Ok(format!(
-        "{kind}/{}",
-        id.with_context(|| format!("{name} was removed meanwhile"))?
-    ))
+async fn object_path(api: &EngineApi, collection: &str, name: &str) -> anyhow::Result<String> {
+    let id = find_id(api, collection, name).await?;
+    let id = id.with_context(|| format!("{name} was removed meanwhile"))?;
+    Ok(format!("{collection}/{id}"))
 }
 
 /// Looks up an object's id by its exact name. In a URL path, Docker would treat a name such as `db` as a
 /// prefix of another object's id.
-async fn find_id(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
-    let id = |object: &Value| match kind {
+async fn find_id(api: &EngineApi, collection: &str, name: &str) -> anyhow::Result<Option<String>> {
+    let id = |object: &Value| match collection {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),
         _ => (object["Spec"]["Name"] == name).then(|| text(&object["ID"])),
     };
-    Ok(api.filtered(kind, "name", name).await?.iter().find_map(id))
+    Ok(api.filtered(collection, "name", name).await?.iter().find_map(id))
 }
 
 #[cfg(test)]

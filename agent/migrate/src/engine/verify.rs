@@ -1,5 +1,4 @@
-//! Checks at the end of a migration that the tasks run as they did before. `migrate/src/core/baseline.rs`
-//! compares them.
+//! Checks at the end of a migration that the tasks run as they did before. `core/baseline.rs` compares them.
 //!
 //! A single-host migration stores its baseline in a file. The file is written before the first task stops,
 //! and is kept until the check has passed.
@@ -12,8 +11,8 @@ use skep_common::{disk, if_found};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::ClusterState;
 
+use super::agent_api::skep_state;
 use super::retry::retry;
-use super::reverse_sync::skep_state;
 use super::{inventory, prune_holds};
 use crate::core::baseline::{Baseline, Inventories};
 
@@ -86,11 +85,8 @@ impl BaselineFile {
         let baseline = self.load()?;
         retry(START_TIMEOUT, async || {
             let skep = skep_state().await?;
-            compare(
-                &baseline,
-                &skep.state,
-                &[(skep.node_id, inventory::read().await?)].into(),
-            )
+            let hosts = Inventories::from([(skep.node_id, inventory::read().await?)]);
+            compare(&baseline, &skep.state, &hosts)
         })
         .await
     }

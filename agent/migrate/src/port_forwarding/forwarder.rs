@@ -46,7 +46,8 @@ impl PortForwarder {
 
     /// Switches to a table with the same hosts. Keeps the results of the health checks.
     pub fn set_table(&mut self, host: HostTable) {
-        (self.host, self.logged) = (host, None);
+        self.host = host;
+        self.logged = None;
     }
 
     /// Restores the rules and routes that are missing after a boot, a start of Docker or a reload of the

@@ -25,11 +25,10 @@ pub async fn run(test: ConnectTest, mark: u32) -> io::Result<ConnectResult> {
     options.set_mark(mark)?;
     options.set_tcp_quickack(false)?;
     options.set_linger(Some(Duration::ZERO))?;
-    Ok(
-        match timeout(CONNECT_TIMEOUT, socket.connect((test.host, test.port).into())).await {
-            Ok(Ok(_)) => ConnectResult::Accepted,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ConnectResult::Refused,
-            Ok(Err(_)) | Err(_) => ConnectResult::TimedOut,
-        },
-    )
+    let connect = socket.connect((test.host, test.port).into());
+    Ok(match timeout(CONNECT_TIMEOUT, connect).await {
+        Ok(Ok(_)) => ConnectResult::Accepted,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ConnectResult::Refused,
+        Ok(Err(_)) | Err(_) => ConnectResult::TimedOut,
+    })
 }

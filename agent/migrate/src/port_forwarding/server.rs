@@ -39,7 +39,7 @@ pub struct Server {
 /// async task is dropped.
 pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     let stored = PortForwardingFile::new(&state_dir).load().unwrap_or_else(|error| {
-        tracing::error!(error = %chain(&error), "no ports are passed on: run `skep migrate status` where the move was started");
+        tracing::error!(error = %chain(&error), "no ports are forwarded: run `skep migrate status` where the move was started");
         None
     });
     let mut server = Server {
@@ -52,7 +52,7 @@ pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     loop {
         let failure = server.run_round().await.err().map(|error| format!("{error:#}"));
         if let Some(causes) = failure.as_ref().filter(|_| failure != server.last_error) {
-            tracing::warn!(error = %causes, "pass ports on to other hosts");
+            tracing::warn!(error = %causes, "forward ports to other hosts");
         }
         server.last_error = failure;
         tokio::select! {
@@ -60,7 +60,7 @@ pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
             accepted = listener.accept() => {
                 let handled = async { server.handle_connection(accepted?.0).await };
                 if let Err(error) = handled.await {
-                    tracing::warn!(error = format!("{error:#}"), "take a table of passed ports");
+                    tracing::warn!(error = format!("{error:#}"), "receive a table of forwarded ports");
                     sleep(HEALTH_CHECK_INTERVAL).await;
                 }
             }
@@ -85,7 +85,7 @@ impl Server {
         let line = timeout(REQUEST_TIMEOUT, json_lines::Reader::new(&mut stream).read_line()).await??;
         let changed = match json_lines::parse(&line) {
             Ok(host) => self.update(host).await,
-            Err(error) => Err(error).context("read the table of passed ports"),
+            Err(error) => Err(error).context("read the table of forwarded ports"),
         };
         let reply: Reply = changed.map_err(|error| format!("{error:#}"));
         Ok(json_lines::write(&mut stream, &reply).await?)

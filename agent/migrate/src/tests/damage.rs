@@ -163,7 +163,7 @@ fn corrupt_files_yield_error_warning_or_same_state() {
             );
             doubted += usize::from(!is_same);
             let old = OldSwarm::read(&store);
-            crate::core::plan::render(&old, &migrate_on(&old, "host1"));
+            crate::core::plan_output::render(&old, &migrate_on(&old, "host1"));
         }
     }
     assert!(

@@ -191,7 +191,9 @@ fn restart_attempts_count_only_after_the_startup_period() {
 fn undo_keeps_a_task_with_its_bind_mount() {
     let old = with_mount(bind("/srv/db", false));
     let skep = migrate_on(&old, "host1").backup.state;
-    let steps = compare(&skep, &old, &Scope::everything(&skep)).unwrap().steps;
+    let steps = compare(&skep, &old, &Scope::Everything { after_restart: false })
+        .unwrap()
+        .steps;
     let constraints = steps.iter().find_map(|step| match step {
         Step::UpdateService { spec, .. } => Some(&spec.task.placement.as_ref()?.constraints),
         _ => None,

@@ -10,7 +10,7 @@ use crate::core::loss_notes::lines;
 use crate::core::protobuf::Message;
 use crate::core::store::Kind;
 use crate::core::translate::TranslateError;
-use crate::core::{firewall, plan};
+use crate::core::{firewall, plan_output};
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
@@ -282,7 +282,7 @@ fn plan_lists_migrated_objects() {
         firewalls: firewalls(),
         ..start(&old, "host1")
     };
-    insta::assert_snapshot!(plan::render(&old, &translate(&old, &start).unwrap()));
+    insta::assert_snapshot!(plan_output::render(&old, &translate(&old, &start).unwrap()));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use skep_orchestrator::indexed_table::Edit;
 use skep_orchestrator::state::ClusterState;
 
 use super::*;
-use crate::core::undo::{Difference, Scope, Services, Step, compare};
+use crate::core::undo::{Difference, Scope, Step, compare};
 
 fn both(name: &str) -> (ClusterState, OldSwarm) {
     let old = Recording::new("debian-13", name).old();
@@ -17,7 +17,7 @@ fn both(name: &str) -> (ClusterState, OldSwarm) {
 }
 
 fn all(skep: &ClusterState, old: &OldSwarm) -> Difference {
-    compare(skep, old, &Scope::everything(skep)).unwrap()
+    compare(skep, old, &Scope::Everything { after_restart: false }).unwrap()
 }
 
 fn steps(difference: &Difference) -> Vec<String> {
@@ -113,24 +113,11 @@ fn a_scope_leaves_other_stacks_alone() {
     remove_from_docker(&mut old, "blog_app");
     skep.services.retain(|_, service| service.spec.name != "shop_web");
     skep.secrets.clear();
-    let blog = Scope {
-        services: Services::Only {
-            stacks: BTreeSet::from(["blog".to_string()]),
-            services: BTreeSet::new(),
-        },
-        prune: true,
-        ..Scope::default()
-    };
-    let keeping = Scope {
-        prune: false,
-        ..Scope::everything(&skep)
-    };
-    for scope in [blog, keeping] {
-        assert_eq!(
-            steps(&compare(&skep, &old, &scope).unwrap()),
-            ["create service blog_app"]
-        );
-    }
+    let blog = Scope::Services(BTreeSet::from(["blog_app".to_string()]));
+    assert_eq!(
+        steps(&compare(&skep, &old, &blog).unwrap()),
+        ["create service blog_app"]
+    );
     let expected = [
         "remove service shop_web",
         "remove secret bytes",
@@ -144,10 +131,7 @@ fn undo_restarts_only_unfinished_tasks() {
     let (skep, mut old) = both("one");
     remove_from_docker(&mut old, "job");
     remove_from_docker(&mut old, "once");
-    let scope = Scope {
-        after_restart: true,
-        ..Scope::everything(&skep)
-    };
+    let scope = Scope::Everything { after_restart: true };
     let difference = compare(&skep, &old, &scope).unwrap();
     let expected = [
         "stop service db",

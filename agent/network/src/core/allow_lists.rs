@@ -4,7 +4,7 @@
 //! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall
 //!   rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use skep_ebpf_loader::{
 use skep_model::{Address, Assignments, PublishMode, TaskAssignment};
 
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
-use crate::core::published_ports::{Port, protocol_name, protocol_of};
+use crate::core::nft_syntax::{accept_rules, family, nft_set, sorted_set};
+use crate::core::published_ports::{Port, ports_in_mode, protocol_name};
 
 /// Converts a list of allowed client networks to the data plane's type.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
@@ -29,7 +30,7 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in assignments.tasks.values() {
-        for port in host_ports(task) {
+        for port in ports_in_mode(&task.ports, PublishMode::Host) {
             let current = tasks.entry(port).or_insert(task);
             // When a new task replaces an old one on the port, the new task's allow list applies.
             if current.should_stop() {
@@ -66,17 +67,6 @@ pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<
     entries
 }
 
-fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = Port> {
-    let ports = task.ports.iter();
-    let ports = ports.filter(|port| port.publish_mode == PublishMode::Host as i32);
-    ports.filter_map(|port| {
-        Some(Port {
-            protocol: protocol_of(port.protocol)?,
-            number: u16::try_from(port.published_port).ok().filter(|n| *n != 0)?,
-        })
-    })
-}
-
 /// The addresses on which a port is served: one floating IP, or all addresses of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressScope {
@@ -91,8 +81,7 @@ impl AddressScope {
     pub fn destination(self) -> String {
         const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
         match self {
-            AddressScope::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
-            AddressScope::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
+            AddressScope::Address(address) => format!("{} daddr {address}", family(address)),
             AddressScope::V4 => format!("meta nfproto ipv4 {TYPES}"),
             AddressScope::V6 => format!("meta nfproto ipv6 {TYPES}"),
         }
@@ -104,7 +93,7 @@ pub fn scoped_ports(tables: &Tables) -> impl Iterator<Item = (AddressScope, &Pub
     let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
     let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
     v4.chain(v6)
-        .map(|(family, entry)| (entry.floating_ip.map_or(family, AddressScope::Address), entry))
+        .map(|(scope, entry)| (entry.floating_ip.map_or(scope, AddressScope::Address), entry))
 }
 
 /// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list.
@@ -152,18 +141,14 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
     let dedicated_rules = rules(true);
     let other_rules = rules(false);
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
-    let dedicated = accept_rules("", "daddr", dedicated.map(|entry| entry.address));
+    let dedicated = accept_rules("", "daddr", &Vec::from_iter(dedicated.map(|entry| entry.address)));
     let uplinks = interface_set(tables.uplinks.iter());
     let primary = interface_set(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
-    let nodes = accept_rules(
-        &format!("iif {primary} "),
-        "saddr",
-        nodes.chain(tables.node_aliases.keys().copied()),
-    );
+    let nodes: Vec<IpAddr> = nodes.chain(tables.node_aliases.keys().copied()).collect();
+    let nodes = accept_rules(&format!("iif {primary} "), "saddr", &nodes);
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets
-    // its connection. The client then sends a reset of its own, which tells the task that the connection is
-    // over.
+    // its connection. The client then sends its own reset, which must reach the task to close the connection.
     format!(
         "\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
@@ -179,26 +164,7 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
 
 /// Formats the uplinks as an nft set. Without uplinks, returns `{ 0 }`, which matches no interface.
 fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
-    nft_set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
-}
-
-/// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
-pub fn nft_set(elements: impl Iterator<Item = String>) -> Option<String> {
-    let elements: BTreeSet<String> = elements.collect();
-    let elements: Vec<String> = elements.into_iter().collect();
-    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
-}
-
-/// Returns the rules that accept packets that match `condition`, and whose `field` is one of `addresses`.
-fn accept_rules(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
-    let (v4, v6): (Vec<IpAddr>, _) = addresses.partition(IpAddr::is_ipv4);
-    let rules = [("ip", v4), ("ip6", v6)]
-        .into_iter()
-        .filter_map(|(family, addresses)| {
-            let addresses = nft_set(addresses.iter().map(ToString::to_string))?;
-            Some(format!("\t\t{condition}{family} {field} {addresses} accept\n"))
-        });
-    rules.collect()
+    sorted_set(uplinks.map(|uplink| uplink.ifindex)).unwrap_or("{ 0 }".to_string())
 }
 
 /// Returns the rule that sends each packet to the allow-list chain of its port.
@@ -207,12 +173,8 @@ fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u
     let lists = lists
         .iter()
         .map(|(port, list)| format!("{port} : goto skep_allowed_{list}"));
-    let lists: Vec<String> = lists.collect();
     let protocol = protocol_name(protocol);
-    format!(
-        "\t\t{destination} {protocol} dport vmap {{ {} }}\n",
-        lists.join(", ")
-    )
+    format!("\t\t{destination} {protocol} dport vmap {}\n", nft_set(lists))
 }
 
 /// Returns the chain that accepts packets from the `allowed` networks and drops all others.
@@ -222,16 +184,16 @@ fn list_chain(list: usize, allowed: &[IpNet]) -> String {
     const MAX_INLINE_NETWORKS: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());
-    let rules = |(family, is_v4): (&str, bool)| -> String {
-        let networks = allowed.iter().filter(|net| net.addr().is_ipv4() == is_v4);
+    let rules = |name: &str| -> String {
+        let networks = allowed.iter().filter(|network| family(**network) == name);
         let mut networks: Vec<String> = networks.map(ToString::to_string).collect();
         if networks.len() > MAX_INLINE_NETWORKS {
-            networks = nft_set(networks.into_iter()).into_iter().collect();
+            networks = Vec::from_iter(sorted_set(networks));
         }
-        let rule = |networks: &String| format!("\t\t{family} saddr {networks} accept\n");
+        let rule = |networks: &String| format!("\t\t{name} saddr {networks} accept\n");
         networks.iter().map(rule).collect()
     };
-    let rules = [("ip", true), ("ip6", false)].map(rules).concat();
+    let rules = ["ip", "ip6"].map(rules).concat();
     format!("\tchain skep_allowed_{list} {{\n{rules}\t\tcounter drop\n\t}}\n")
 }
 

@@ -9,6 +9,7 @@ pub mod messages;
 pub(crate) mod path_check;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -45,6 +46,7 @@ pub struct ConnectivityChecker {
     self_index: u32,
     peers: BTreeMap<u32, TestedPeer>,
     /// The nodes that were already seen with a running network. They do not count as new when they come back.
+    /// `None` before the first [`Self::set_peers`] after a restart; that call treats all nodes as seen.
     known_nodes: Option<BTreeSet<u32>>,
     next_run_id: u64,
     /// Whether any path seems broken. When this becomes `true`, all paths are tested once.
@@ -63,9 +65,8 @@ struct TestedPeer {
     /// `failure_before_silence` holds that failure.
     silent_since: Option<Duration>,
     failure_before_silence: Option<PathFailure>,
-    /// The test of the unencrypted path to the peer. `None` if either node runs a version without these
-    /// tests.
-    plain: Option<PathCheck>,
+    /// The test of the unencrypted path to the peer.
+    plain: PathCheck,
     /// The peer's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network
     /// is encrypted.
     tunnel: Option<(IpAddr, PathCheck)>,
@@ -128,30 +129,29 @@ impl ConnectivityChecker {
             let Some(address) = peer_addresses::peer_address(assignments, peer) else {
                 continue;
             };
-            let tested = self.peers.entry(peer.index).or_insert_with(|| TestedPeer {
-                address,
-                mtu,
-                up_since: (!seen_before.contains(&peer.index)).then_some(now),
-                probe_fault: PathFault::default(),
-                silent_since: None,
-                failure_before_silence: None,
-                plain: None,
-                tunnel: None,
-            });
-            (tested.address, tested.mtu) = (address, mtu.min(peer.mtu));
             let interval = if near.contains(&peer.index) {
                 NEIGHBOUR_TEST_INTERVAL
             } else {
                 TEST_INTERVAL
             };
+            let was_seen = seen_before.contains(&peer.index);
+            let tested = self.peers.entry(peer.index).or_insert_with(|| TestedPeer {
+                address,
+                mtu,
+                up_since: (!was_seen).then_some(now),
+                probe_fault: PathFault::default(),
+                silent_since: None,
+                failure_before_silence: None,
+                plain: PathCheck::new(now, interval, was_seen),
+                tunnel: None,
+            });
+            tested.address = address;
+            tested.mtu = mtu.min(peer.mtu);
+            tested.plain.set_interval(interval, now);
             let is_old = tested.up_since.is_none();
-            let plain = tested
-                .plain
-                .get_or_insert_with(|| PathCheck::new(now, interval, is_old));
-            plain.set_interval(interval, now);
             let tunnel_address = tunnel_addresses
                 .get(&peer.index)
-                .and_then(|tunnel_addresses| tunnel_addresses.last());
+                .and_then(|addresses| addresses.last());
             tested.tunnel = tunnel_address.map(|tunnel_address| {
                 let check = tested.tunnel.take().map(|(_, check)| check);
                 let mut check =
@@ -169,19 +169,16 @@ impl ConnectivityChecker {
             match (peer.probe_fault.silence, peer.silent_since) {
                 (Some(_), None) => {
                     peer.silent_since = Some(now);
-                    peer.failure_before_silence = peer.plain.as_ref().and_then(PathCheck::failure);
+                    peer.failure_before_silence = peer.plain.failure();
                 }
                 (None, Some(since)) => {
                     // The peer responds again. If its silence was short, discard the faults found meanwhile,
                     // because its agent may just have restarted.
                     if now < since + peer.silence_timeout(now) {
-                        let before = peer.failure_before_silence;
-                        peer.plain
-                            .iter_mut()
-                            .for_each(|check| check.restore_result(before));
-                        peer.tunnel
-                            .iter_mut()
-                            .for_each(|(_, check)| check.restore_result(None));
+                        peer.plain.restore_result(peer.failure_before_silence);
+                        if let Some((_, check)) = &mut peer.tunnel {
+                            check.restore_result(None);
+                        }
                     }
                     peer.silent_since = None;
                     peer.checks().for_each(|check| check.restart(now));
@@ -219,8 +216,7 @@ impl ConnectivityChecker {
     /// Tests all paths as soon as one path seems broken, because a closed port is usually closed to all
     /// nodes.
     fn retest_if_suspect(&mut self, now: Duration) {
-        let mut checks = self.peers.values().filter_map(|peer| peer.plain.as_ref());
-        let is_suspect = checks.any(PathCheck::is_suspect);
+        let is_suspect = self.peers.values().any(|peer| peer.plain.is_suspect());
         if is_suspect && !self.has_suspect_path {
             let checks = self.peers.values_mut().flat_map(TestedPeer::checks);
             checks
@@ -261,10 +257,7 @@ impl ConnectivityChecker {
     /// change.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         let due = self.peers.values().flat_map(|peer| {
-            let checks = peer
-                .plain
-                .iter()
-                .chain(peer.tunnel.iter().map(|(_, check)| check));
+            let checks = once(&peer.plain).chain(peer.tunnel.iter().map(|(_, check)| check));
             let silence = peer.silent_since.map(|since| since + peer.silence_timeout(now));
             checks.map(PathCheck::due).chain(silence.filter(|at| *at > now))
         });
@@ -274,8 +267,8 @@ impl ConnectivityChecker {
     /// Returns the network faults that are currently known.
     pub fn faults(&self, now: Duration) -> BTreeSet<ConnectivityFault> {
         let mut faults = BTreeSet::new();
-        let mut plain = self.peers.values().filter_map(|peer| peer.plain.as_ref());
-        let is_outbound_broken = plain.any(|check| check.failure() == Some(PathFailure::Outbound));
+        let mut peers = self.peers.values();
+        let is_outbound_broken = peers.any(|peer| peer.plain.failure() == Some(PathFailure::Outbound));
         for (&index, peer) in &self.peers {
             peer.faults(self.self_index, index, is_outbound_broken, now, &mut faults);
         }
@@ -284,33 +277,27 @@ impl ConnectivityChecker {
 
     /// Whether every unencrypted path has been tested at least once.
     pub fn is_complete(&self) -> bool {
-        let mut plain = self.peers.values().filter_map(|peer| peer.plain.as_ref());
-        plain.all(PathCheck::is_done)
+        self.peers.values().all(|peer| peer.plain.is_done())
     }
 
     /// Returns the index of the tested peer with this address. Returns `None` if there is no such peer or if
     /// it is silent.
     pub fn responsive_peer(&self, address: IpAddr) -> Option<u32> {
-        let mut peers = self.peers.iter();
-        let found = peers.find(|(_, peer)| peer.address == address);
-        found
-            .filter(|(_, peer)| peer.silent_since.is_none())
-            .map(|(index, _)| *index)
+        let (index, peer) = self.peers.iter().find(|(_, peer)| peer.address == address)?;
+        peer.silent_since.is_none().then_some(*index)
     }
 }
 
 impl TestedPeer {
     fn path_mut(&mut self, path: PathKind) -> Option<(IpAddr, &mut PathCheck)> {
         match path {
-            PathKind::Plain => self.plain.as_mut().map(|check| (self.address, check)),
+            PathKind::Plain => Some((self.address, &mut self.plain)),
             PathKind::Tunnel => self.tunnel.as_mut().map(|(to, check)| (*to, check)),
         }
     }
 
     fn checks(&mut self) -> impl Iterator<Item = &mut PathCheck> {
-        self.plain
-            .iter_mut()
-            .chain(self.tunnel.iter_mut().map(|(_, check)| check))
+        once(&mut self.plain).chain(self.tunnel.iter_mut().map(|(_, check)| check))
     }
 
     fn packet(&self, to: IpAddr, test: TestFrame) -> Packet {
@@ -343,17 +330,13 @@ impl TestedPeer {
         now: Duration,
         faults: &mut BTreeSet<ConnectivityFault>,
     ) {
-        let fault = |kind, is_inbound| match is_inbound {
-            true => ConnectivityFault::Path {
-                kind,
-                from: index,
-                to: self_index,
-            },
-            false => ConnectivityFault::Path {
-                kind,
-                from: self_index,
-                to: index,
-            },
+        let fault = |kind, is_inbound: bool| {
+            let (from, to) = if is_inbound {
+                (index, self_index)
+            } else {
+                (self_index, index)
+            };
+            ConnectivityFault::Path { kind, from, to }
         };
         if let Some(address) = self.probe_fault.source {
             faults.insert(match self.probe_fault.is_duplicate {
@@ -361,7 +344,7 @@ impl TestedPeer {
                 false => ConnectivityFault::Nat { node: index, address },
             });
         }
-        let mut plain = self.plain.as_ref().and_then(PathCheck::failure);
+        let mut plain = self.plain.failure();
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.failure());
         if let (Some(silence), Some(since)) = (self.probe_fault.silence, self.silent_since) {
             if now < since + self.silence_timeout(now) {

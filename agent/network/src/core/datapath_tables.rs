@@ -1,6 +1,6 @@
 //! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into
-//! account. Ended and unreachable tasks get none. Also reports networks and ports that this node cannot
-//! serve, with texts such as "has no subnet".
+//! account. Builds the data plane's tables from that decision. Ended and unreachable tasks get no
+//! connections. Also reports networks and ports that this node cannot serve ("has no subnet").
 //!
 //! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A
 //! backend is a task that runs, is not draining, and is on a live node. A task on this node must also be
@@ -80,7 +80,7 @@ impl Inputs<'_> {
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
     }
 
-    /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable
+    /// Returns a predicate that accepts the endpoints that get new connections. Normally only reachable
     /// endpoints qualify. If a service has no reachable endpoint on a network, its endpoints on nodes whose
     /// agent is down also qualify.
     fn backend_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
@@ -320,8 +320,9 @@ fn endpoint_entries(
     entries.into_values().collect()
 }
 
-/// Returns the IPv4 addresses of this node's tasks without `NET_ADMIN`, by network. The capabilities of
-/// standalone containers are unknown. Ended tasks are omitted, because their addresses may have been reassigned.
+/// Returns the IPv4 addresses of this node's *leaves*, by network. A leaf is a task without `NET_ADMIN`, so
+/// it cannot forward packets. Standalone containers are omitted, because their capabilities are unknown.
+/// Ended tasks are omitted, because their addresses may have been reassigned.
 fn leaf_addresses(assignments: &Assignments) -> BTreeSet<(&NetworkId, Ipv4Addr)> {
     let tasks = assignments.tasks.values().filter(|task| {
         task.observed_state <= TaskState::Running as i32 && !task.spec.container.has_net_admin()
@@ -454,31 +455,23 @@ fn published_tasks(
     tasks.collect()
 }
 
-/// The flags that tell the data plane how to treat packets of the service's ports.
+/// The data plane's flags for the service's ports.
 fn flags(service: &PublishedServiceAssignment) -> u32 {
-    let mode_flags = match service.mode() {
+    let mut flags = match service.mode() {
         IngressMode::Mesh | IngressMode::Local => 0,
         IngressMode::Dsr => published::DSR,
     };
-    mode_flags
-        | if service.client_affinity {
-            published::BY_CLIENT
-        } else {
-            0
-        }
+    if service.client_affinity {
+        flags |= published::BY_CLIENT;
+    }
+    flags
 }
 
 /// Returns the port on which containers can fetch this node's metrics from the link-local address `RESOLVER`.
 /// Returns `None` if metrics are off or are served on another address.
 fn metrics_port(assignments: &Assignments) -> Option<u16> {
-    let listen: SocketAddr = assignments
-        .swarm
-        .as_ref()?
-        .metrics
-        .as_ref()?
-        .listen
-        .parse()
-        .ok()?;
+    let metrics = assignments.swarm.as_ref()?.metrics.as_ref()?;
+    let listen: SocketAddr = metrics.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())
 }
 

@@ -11,7 +11,8 @@ use ipnet::IpNet;
 use skep_ebpf_loader::{Tables, published};
 use skep_model::{Assignments, DenyList, DenyListChanges};
 
-use crate::core::allow_lists::{base_chain, nft_set, scoped_ports};
+use crate::core::allow_lists::{base_chain, scoped_ports};
+use crate::core::nft_syntax::{accept_rules, delete_table, family, nft_set};
 use crate::core::published_ports::{protocol_name, ranges};
 
 /// The two names of the table, with its family. A replacement is filled under the unused name, so that the
@@ -74,19 +75,14 @@ impl DenyTable {
         let port_rules = ports.into_iter().map(|((scope, protocol), numbers)| {
             let destination = scope.destination();
             let protocol = protocol_name(protocol);
-            let numbers = ranges(numbers).join(", ");
-            let rule = format!("\t\t{destination} {protocol} dport {{ {numbers} }} goto skep_clients\n");
+            let numbers = nft_set(ranges(numbers));
+            let rule = format!("\t\t{destination} {protocol} dport {numbers} goto skep_clients\n");
             (scope, rule)
         });
         let base = base_chain(tables, &Vec::from_iter(port_rules));
         // Older versions of nft refuse networks that overlap.
         let exempt = IpNet::aggregate(&rules.exempt.iter().copied().collect());
-        let exempt_rules = ["ip", "ip6"].into_iter().filter_map(|name| {
-            let networks = exempt.iter().filter(|network| family(network) == name);
-            let networks = nft_set(networks.map(ToString::to_string))?;
-            Some(format!("\t\t{name} saddr {networks} accept\n"))
-        });
-        let exempt_rules: String = exempt_rules.collect();
+        let exempt_rules = accept_rules("", "saddr", &exempt);
         DenyTable {
             list: rules.list.clone(),
             chains: format!("\tchain skep_clients {{\n{exempt_rules}\t\tgoto skep_bans\n\t}}\n{base}"),
@@ -119,11 +115,11 @@ impl InstalledTable {
         };
         let mut scripts = vec![format!(
             "{}add table {name}\nadd chain {name} skep_bans\n",
-            remove(name)
+            delete_table(name)
         )];
         scripts.extend(table.update_elements(desired));
         let others = TABLES.into_iter().filter(|other| *other != name);
-        let removal: String = others.map(remove).collect();
+        let removal: String = others.map(delete_table).collect();
         scripts.push(format!("table {name} {{\n{}}}\n{removal}", desired.chains));
         table.contents = desired.clone();
         (table, scripts)
@@ -150,7 +146,7 @@ impl InstalledTable {
         let changes = DenyListChanges::between(&self.contents.list, &desired.list);
         let mut scripts = Vec::new();
         for (verb, mut networks) in [("add", changes.added), ("delete", changes.removed)] {
-            let set_key = |network: &IpNet| (family(network), network.prefix_len());
+            let set_key = |network: &IpNet| (family(*network), network.prefix_len());
             networks.sort_by_key(set_key);
             let sets = networks.chunk_by(|first, second| set_key(first) == set_key(second));
             for chunk in sets.flat_map(|set| set.chunks(MAX_TRANSACTION_ELEMENTS)) {
@@ -160,11 +156,8 @@ impl InstalledTable {
                     true => set_declaration(name, &set, chunk[0]),
                     false => String::new(),
                 };
-                let elements = Vec::from_iter(chunk.iter().map(|network| network.addr().to_string()));
-                let elements = elements.join(", ");
-                scripts.push(format!(
-                    "{declaration}{verb} element {name} {set} {{ {elements} }}\n"
-                ));
+                let elements = nft_set(chunk.iter().map(IpNet::addr));
+                scripts.push(format!("{declaration}{verb} element {name} {set} {elements}\n"));
             }
         }
         scripts
@@ -173,17 +166,12 @@ impl InstalledTable {
 
 /// Returns the script that removes the table under both names.
 pub fn removal_script() -> String {
-    TABLES.map(remove).concat()
-}
-
-/// Returns the commands that remove a table if it exists.
-fn remove(table: &str) -> String {
-    format!("table {table}\ndelete table {table}\n")
+    TABLES.map(delete_table).concat()
 }
 
 /// Declares the set for networks of the same family and length as `sample`, and the rule that uses it.
 fn set_declaration(table: &str, set: &str, sample: IpNet) -> String {
-    let family = family(&sample);
+    let family = family(sample);
     let kind = if sample.addr().is_ipv4() {
         "ipv4_addr"
     } else {
@@ -195,14 +183,6 @@ fn set_declaration(table: &str, set: &str, sample: IpNet) -> String {
 add rule {table} skep_bans {family} saddr and {mask} @{set} counter drop
 "
     )
-}
-
-/// The name of the network's address family in nft's rules.
-fn family(network: &IpNet) -> &'static str {
-    match network {
-        IpNet::V4(_) => "ip",
-        IpNet::V6(_) => "ip6",
-    }
 }
 
 /// Returns rules that ban `networks` permanently, for samples and tests.

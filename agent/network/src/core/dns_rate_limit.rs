@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use crate::core::nft_syntax::{self, delete_table, nft_set};
+
 /// The name of the nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep_dns";
 
@@ -30,8 +32,7 @@ const PER_SUBNET: RateLimit = RateLimit {
     mask: " and ffff:ffff:ffff:ffff::",
     ..PER_ADDRESS
 };
-/// The limit for a whole IPv6 /48. The limit per /64 is not enough, because the owner of a /48 has 65,536
-/// such subnets.
+/// The limit per IPv6 /48. The limit per /64 is not enough, because a /48 has 65,536 such subnets.
 const PER_SITE: RateLimit = RateLimit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
@@ -48,7 +49,7 @@ const FAMILIES: [(&str, &str, &[RateLimit]); 2] = [
 /// Returns the script for `nft -f` that replaces the table. If `addresses` is empty, the script removes the
 /// table.
 pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
-    let removal = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
+    let removal = delete_table(&format!("inet {TABLE}"));
     if addresses.is_empty() {
         return removal;
     }
@@ -56,15 +57,13 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     let mut queries = String::new();
     let mut replies = String::new();
     for (family, kind, limits) in FAMILIES {
-        let zone_addresses = addresses
-            .iter()
-            .filter(|address| address.is_ipv4() == (family == "ip"));
-        let zone_addresses: Vec<String> = zone_addresses.map(ToString::to_string).collect();
+        let in_family = |address: &&IpAddr| nft_syntax::family(**address) == family;
+        let zone_addresses: Vec<&IpAddr> = addresses.iter().filter(in_family).collect();
         if zone_addresses.is_empty() {
             continue;
         }
-        let zone_addresses = zone_addresses.join(", ");
-        let is_query = format!("\t\t{family} daddr {{ {zone_addresses} }} udp dport 53");
+        let zone_addresses = nft_set(zone_addresses);
+        let is_query = format!("\t\t{family} daddr {zone_addresses} udp dport 53");
         for RateLimit { name, mask, rate } in limits {
             let set = format!("skep_{name}_{family}");
             let burst = 2 * rate;
@@ -75,7 +74,7 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
             );
         }
         queries += &format!("{is_query} notrack\n");
-        replies += &format!("\t\t{family} saddr {{ {zone_addresses} }} udp sport 53 notrack\n");
+        replies += &format!("\t\t{family} saddr {zone_addresses} udp sport 53 notrack\n");
     }
     format!(
         "{removal}table inet {TABLE} {{

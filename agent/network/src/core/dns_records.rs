@@ -57,14 +57,15 @@ struct TableBuilder<'a> {
 #[derive(Default)]
 struct Container<'a> {
     attachments: Vec<&'a NetworkAttachment>,
-    /// Whether to query Docker's resolver in the container, which may know names that the node's DNS servers
-    /// do not.
+    /// Whether to query Docker's resolver in the container. That resolver may know more names than the node's
+    /// DNS servers.
     uses_docker_resolver: bool,
     /// Whether the container has `NET_ADMIN`, and so may run a VPN. If the node forwarded such a container's
     /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
     service_id: &'a str,
     workload: Option<&'a WorkloadAssignment>,
+    /// Whether the task was created with egress rules. Used if `workload` is `None`.
     had_egress_rules: bool,
     /// The aliases of `--link`, by network id. See [`Client::links`].
     links: BTreeMap<String, BTreeMap<String, String>>,
@@ -272,9 +273,8 @@ fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment])
         let starting = zone.starting.entry(key(name)).or_default();
         for address in ips(&endpoint.addresses) {
             if starting.iter().all(|task| task.address != address) {
-                let service_id = endpoint.service_id.clone();
                 starting.push(StartingTask {
-                    service_id: service_id.into(),
+                    service_id: endpoint.service_id.to_string(),
                     address,
                 });
             }

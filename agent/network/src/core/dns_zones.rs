@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 use skep_dns::zones::{Entry, Port, SERVER, Zones};
 use skep_model::{
-    Address, Assignments, IngressMode, PeerAssignment, PortConfig, Protocol, PublishMode,
-    PublishedServiceAssignment, ServiceDnsAssignment, parse_ip,
+    Assignments, IngressMode, PeerAssignment, PortConfig, Protocol, PublishMode, PublishedServiceAssignment,
+    ServiceDnsAssignment, StringEnum, parse_ip,
 };
 
 /// The inputs from which the zones are built.
@@ -60,11 +60,8 @@ pub fn zones(inputs: &ZoneInputs<'_>) -> Zones {
         for named in inputs.assignments.named.values() {
             inputs.add_service(&mut zones, zone, named);
         }
-        let mut gateways = inputs.assignments.named.values().filter(|named| named.is_gateway);
-        let gateway = gateways
-            .next()
-            .map(|gateway| inputs.addresses(gateway))
-            .unwrap_or_default();
+        let gateway = inputs.assignments.named.values().find(|named| named.is_gateway);
+        let gateway = gateway.map_or_else(Vec::new, |gateway| inputs.addresses(gateway));
         for host in inputs.hosts {
             if let Some(name) = relative_name(host, zone) {
                 zones.add(zone, name, address_entry(gateway.clone()));
@@ -76,11 +73,9 @@ pub fn zones(inputs: &ZoneInputs<'_>) -> Zones {
 
 /// The part of `host` before the zone's name; empty for the zone itself.
 fn relative_name<'a>(host: &'a str, zone: &str) -> Option<&'a str> {
-    let front = host.strip_suffix(zone)?;
-    if front.is_empty() {
-        Some(front)
-    } else {
-        front.strip_suffix('.')
+    match host.strip_suffix(zone)? {
+        "" => Some(""),
+        front => front.strip_suffix('.'),
     }
 }
 
@@ -111,7 +106,8 @@ impl ZoneInputs<'_> {
                     host: name.clone(),
                     number,
                 };
-                for (label, transport) in srv_labels(port) {
+                let transport = port.protocol().as_str();
+                for label in srv_labels(port) {
                     let entry = Entry {
                         ports: vec![target.clone()],
                         ..Entry::default()
@@ -211,32 +207,24 @@ pub fn shared_addresses(assignments: &Assignments) -> impl Iterator<Item = IpAdd
     let shared = assignments
         .floating_ips
         .values()
-        .filter(|address| !address.dedicated);
-    shared.map(|address| Address::ip(address.address))
+        .filter(|floating_ip| !floating_ip.dedicated);
+    shared.map(|floating_ip| floating_ip.address.ip())
 }
 
-/// Returns the (service label, transport) pairs for a port's SRV records. The labels are the container's port
-/// number and the port's name. A TCP port without a name counts as HTTP.
-fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
-    let transport = match port.protocol() {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    };
+/// Returns the service labels of a port's SRV records: the container's port number and the port's name. A
+/// TCP port that has no name and is not well known counts as HTTP.
+fn srv_labels(port: &PortConfig) -> Vec<String> {
     let well_known = WELL_KNOWN_PORTS
         .iter()
         .find(|(number, _)| *number == port.target_port);
     let name = match well_known {
         _ if !port.name.is_empty() => port.name.to_ascii_lowercase(),
         Some((_, name)) => name.to_string(),
-        None if transport == "tcp" => "http".to_string(),
+        None if port.protocol() == Protocol::Tcp => "http".to_string(),
         None => String::new(),
     };
     let labels = [port.target_port.to_string(), name].into_iter();
-    labels
-        .filter(|label| !label.is_empty())
-        .map(|label| (label, transport))
-        .collect()
+    labels.filter(|label| !label.is_empty()).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! When a container joins an overlay, this file checks the container's address and chooses the container's
-//! routes, gateway and MAC address. The check can fail with "is not assigned to this node" or "is in use by
-//! another container". Timeouts, MTU and `docker run -p` are in `driver.rs`.
+//! The saved state of Skep's network driver, and the checks of Docker's requests. When a container joins an
+//! overlay, this module checks its address ("is not assigned to this node", "is in use by another
+//! container"), and chooses its routes, gateway and MAC address. Timeouts, MTU and `docker run -p` are in
+//! `driver/handlers.rs`.
 //!
 //! The driver stores each network's options, because Docker sends them only once. Docker does not send them
 //! again after Docker or the agent restarts. The driver also stores each endpoint, because the endpoint's
@@ -185,23 +186,26 @@ impl DriverRecords {
         let mut pools = request.ipv4_data.iter().flatten();
         let first = pools.next();
         let mut pools_v6 = request.ipv6_data.iter().flatten().peekable();
-        let gateway_v6 = pools_v6.peek().and_then(|data| data.gateway.split('/').next());
+        let gateway_v6: Option<Ipv6Addr> = pools_v6
+            .peek()
+            .and_then(|data| address_part(&data.gateway).parse().ok());
         let pools = pools.chain(pools_v6.skip(1));
         let (pool, gateway) = first.map_or(("", ""), |data| (data.pool.as_str(), data.gateway.as_str()));
         let subnet = |pool: &str| match pool.parse::<IpNet>() {
             Ok(subnet) => Ok(subnet.to_string()),
             Err(_) => Err(bad("subnet", pool)),
         };
-        let gateway_text = gateway.split('/').next().unwrap_or_default();
         let record = LocalNetworkRecord {
             network_id: network_id.clone().into(),
             vni: vni.parse().map_err(|_| bad("VNI", vni))?,
             subnet: subnet(pool)?,
             more_subnets: pools.map(|data| subnet(&data.pool)).collect::<Result<_, _>>()?,
             mtu: options.get(MTU_OPTION).cloned(),
-            gateway: gateway_text.parse().map_err(|_| bad("gateway", gateway))?,
+            gateway: address_part(gateway)
+                .parse()
+                .map_err(|_| bad("gateway", gateway))?,
             internal: request.internal(),
-            gateway_v6: gateway_v6.and_then(|gateway| gateway.parse().ok()),
+            gateway_v6,
         };
         self.local_networks.insert(request.network_id.clone(), record);
         Ok(())
@@ -227,11 +231,7 @@ impl DriverRecords {
     ) -> Result<driver_protocol::CreateEndpointResponse, RequestError> {
         let local_network = self.local_network(&request.network_id)?;
         let requested = request.interface.clone().unwrap_or_default();
-        let address = requested
-            .address
-            .split('/')
-            .next()
-            .and_then(|text| text.parse::<Ipv4Addr>().ok());
+        let address = address_part(&requested.address).parse::<Ipv4Addr>().ok();
         let assigned = assigned_addresses(assignments, &local_network.network_id);
         let not_assigned = |address: &str| RequestError::NotAssigned {
             address: address.to_string(),
@@ -240,7 +240,7 @@ impl DriverRecords {
         let Some(address) = address.filter(|address| assigned.contains(&IpAddr::V4(*address))) else {
             return Err(not_assigned(&requested.address));
         };
-        let address_v6 = match requested.address_ipv6.split('/').next().unwrap_or_default() {
+        let address_v6 = match address_part(&requested.address_ipv6) {
             "" => None,
             text => {
                 let address = text.parse().ok();
@@ -258,11 +258,8 @@ impl DriverRecords {
                 && other.joined.is_some()
         });
         if taken {
-            let network = local_network.network_id.clone();
-            return Err(RequestError::InUse {
-                address,
-                network: network.into(),
-            });
+            let network = local_network.network_id.to_string();
+            return Err(RequestError::InUse { address, network });
         }
         // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a
         // Leave for a container.
@@ -374,11 +371,7 @@ impl DriverRecords {
 
     /// Whether the container with this namespace is on any of our networks.
     pub fn is_joined(&self, sandbox_key: &str) -> bool {
-        let mut joined = self
-            .endpoints
-            .values()
-            .filter_map(|endpoint| endpoint.joined.as_ref());
-        joined.any(|joined| joined.sandbox_key == sandbox_key)
+        self.joins().any(|joined| joined.sandbox_key == sandbox_key)
     }
 
     /// Disconnects endpoints whose veth is gone, as after a reboot or a missing Leave call. Returns whether
@@ -386,13 +379,11 @@ impl DriverRecords {
     pub fn prune(&mut self, exists: impl Fn(&str, u32) -> bool) -> bool {
         let mut changed = false;
         for endpoint in self.endpoints.values_mut() {
-            let gone = endpoint.joined.as_ref().is_some_and(|joined| {
-                // An endpoint without an interface index is kept, because its Join is still in progress.
-                joined
-                    .ifindex
-                    .is_some_and(|ifindex| !exists(&joined.host_name, ifindex))
-            });
-            if gone {
+            // An endpoint without an interface index is kept, because its Join is still in progress.
+            if let Some(joined) = &endpoint.joined
+                && let Some(ifindex) = joined.ifindex
+                && !exists(&joined.host_name, ifindex)
+            {
                 endpoint.joined = None;
                 endpoint.ports.clear();
                 changed = true;
@@ -436,21 +427,20 @@ impl DriverRecords {
             .ok_or_else(|| RequestError::UnknownNetwork(engine_id.to_string()))
     }
 
+    fn joins(&self) -> impl Iterator<Item = &JoinRecord> {
+        self.endpoints
+            .values()
+            .filter_map(|endpoint| endpoint.joined.as_ref())
+    }
+
     fn free_alias_index(&self) -> Option<u32> {
-        let endpoints = self.endpoints.values();
-        let used: BTreeSet<u32> = endpoints
-            .filter_map(|endpoint| endpoint.joined.as_ref()?.alias_index)
-            .collect();
+        let used: BTreeSet<u32> = self.joins().filter_map(|joined| joined.alias_index).collect();
         (0..u32::MAX).find(|index| !used.contains(index))
     }
 
     /// Returns an unused container number, never 0.
     fn next_container(&mut self) -> u32 {
-        let used: BTreeSet<u32> = self
-            .endpoints
-            .values()
-            .filter_map(|endpoint| Some(endpoint.joined.as_ref()?.container))
-            .collect();
+        let used: BTreeSet<u32> = self.joins().map(|joined| joined.container).collect();
         let mut number = self.last_container;
         loop {
             number = number.wrapping_add(1).max(1);
@@ -462,9 +452,14 @@ impl DriverRecords {
     }
 }
 
-/// Returns the destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. The
-/// placeholder is needed because Engine 28 fails to start a container whose driver requests `::/0` itself.
-/// The address is in the discard prefix (RFC 6666).
+/// Returns `10.0.0.1` for `10.0.0.1/24`.
+fn address_part(cidr: &str) -> &str {
+    cidr.split_once('/').map_or(cidr, |(address, _)| address)
+}
+
+/// Returns the destination of a placeholder route, which `io/container_ipv6_default_route.rs` replaces with
+/// `::/0`. The placeholder is needed because Engine 28 fails to start a container whose driver requests
+/// `::/0` itself. The address is in the discard prefix (RFC 6666).
 pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()
 }

@@ -12,10 +12,11 @@ use skep_ebpf_loader::{
 };
 
 use crate::core::bridges::first_alias;
-use crate::core::constants::RESOLVER;
+use crate::core::constants::{MESH_ADDRESS, RESOLVER};
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
+use crate::core::nft_syntax::{nft_set, port_set};
 use crate::core::published_ports::{Port, protocol_name, ranges};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
@@ -34,8 +35,6 @@ pub struct FirewallInputs<'a> {
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
-    /// The placeholder address to which this node's own connections to published ports are redirected.
-    pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
     pub node_index: u32,
@@ -116,21 +115,15 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
         .map(|bridge| gwbridge_chains(inputs, bridge))
         .unwrap_or_default();
     // nft has no empty sets, and no interface has the index 0.
-    let open: Vec<String> = [0]
-        .iter()
-        .chain(&inputs.open_bridges)
-        .map(ToString::to_string)
-        .collect();
-    let open = open.join(", ");
+    let open = nft_set([0].iter().chain(&inputs.open_bridges));
     let bridge_clients = inputs
         .gwbridge
         .map(|bridge| bridge_client_rule(bridge, &open))
         .unwrap_or_default();
-    let mesh = inputs.mesh_address;
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
     let data_path_port = inputs.data_path_port;
-    let limits = &inputs.extra_chains;
+    let extra_chains = &inputs.extra_chains;
     let hairpin = hairpin_chains(inputs, &open);
     let confined = confined_chains(inputs);
     format!(
@@ -154,7 +147,7 @@ table inet {TABLE} {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\tudp dport {data_path_port} notrack
 \t}}
-{limits}{hairpin}{confined}\tchain skep_local_clients {{
+{extra_chains}{hairpin}{confined}\tchain skep_local_clients {{
 {to_aliases}\t}}
 {gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
@@ -168,7 +161,7 @@ table inet {TABLE} {{
 \tchain skep_inbound {{
 \t\t# Runs before Docker masquerades the subnets of its bridges.
 \t\ttype nat hook postrouting priority srcnat - 2; policy accept;
-\t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {placeholders} }} snat ip to {node}
+\t\toifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {node}
 \t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
 \t\tiifgroup {group} oifgroup {group} snat ip to {node}
 {bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
@@ -185,7 +178,7 @@ table inet {TABLE} {{
 \t\ttype filter hook forward priority filter; policy accept;
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
-\t\tiifgroup {group} meta oifkind \"bridge\" oif != {{ {open} }} goto skep_to_bridge
+\t\tiifgroup {group} meta oifkind \"bridge\" oif != {open} goto skep_to_bridge
 \t}}
 \tchain skep_disguised {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
@@ -212,7 +205,6 @@ fn is_confined() -> String {
 fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     let is_confined = is_confined();
     let source = confined_source(inputs.node_index);
-    let mesh = inputs.mesh_address;
     let placeholders = placeholder_range();
     let refusals: String = port_matches(inputs)
         .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
@@ -220,7 +212,7 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     format!(
         "\tchain skep_confined_source {{
 \t\ttype nat hook postrouting priority srcnat - 3; policy accept;
-\t\t{is_confined} oifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {placeholders} }} snat ip to {source}
+\t\t{is_confined} oifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {source}
 \t}}
 \tchain skep_confined_ipv6 {{
 \t\ttype filter hook forward priority filter - 1; policy accept;
@@ -229,9 +221,9 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     )
 }
 
-/// The address with which a node's confined containers reach published ports. It is in
-/// 198.18.0.0/15, which is reserved (RFC 2544) but not private, so a list of private ranges does not admit
-/// it. Each node has its own address, because the mesh distinguishes flows by their source.
+/// The source address with which a node's confined containers reach published ports. The address is in
+/// 198.18.0.0/15 (RFC 2544). That range is reserved but not private, so an allow list of private ranges does
+/// not admit it. Each node has its own address, because the mesh distinguishes flows by their source.
 fn confined_source(node_index: u32) -> Ipv4Addr {
     const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
     const COUNT: u32 = 1 << 17;
@@ -252,7 +244,7 @@ fn placeholder_range() -> String {
 fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     let source = gwbridge.address.network();
     format!(
-        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {{ {open_bridges} }} snat ip to {source}\n"
+        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {open_bridges} snat ip to {source}\n"
     )
 }
 
@@ -280,7 +272,7 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
 \tchain skep_hairpin_in {{
 \t\ttype nat hook prerouting priority dstnat - 3; policy accept;
 {from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
-\t\tip daddr {public} meta iifkind \"bridge\" iif != {{ {open_bridges} }} goto skep_hairpin_bridges
+\t\tip daddr {public} meta iifkind \"bridge\" iif != {open_bridges} goto skep_hairpin_bridges
 \t}}
 \tchain skep_hairpin_out {{
 \t\ttype nat hook output priority -103; policy accept;
@@ -301,9 +293,9 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut rules = String::new();
     for ((address, placeholder, protocol), numbers) in numbers {
         let name = protocol_name(protocol);
-        let list = ranges(numbers).join(", ");
+        let list = nft_set(ranges(numbers));
         rules.push_str(&format!(
-            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {placeholder}\n"
+            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {list} dnat ip to {placeholder}\n"
         ));
     }
     let addresses: BTreeSet<Ipv4Addr> = inputs.dedicated.iter().map(|entry| entry.address).collect();
@@ -315,7 +307,7 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
 
 /// Rules for the swarm's published ports on the addresses that `destination` matches.
 fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
-    let mesh = inputs.mesh_address;
+    let mesh = MESH_ADDRESS;
     port_matches(inputs)
         .map(|ports| {
             format!("\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {ports} dnat ip to {mesh}\n")
@@ -327,9 +319,8 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
 fn port_matches(inputs: &FirewallInputs<'_>) -> impl Iterator<Item = String> {
     [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(|protocol| {
         let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
-        let numbers = ranges(ports.map(|port| port.number));
-        let name = protocol_name(protocol);
-        (!numbers.is_empty()).then(|| format!("{name} dport {{ {} }}", numbers.join(", ")))
+        let numbers = port_set(ports.map(|port| port.number))?;
+        Some(format!("{} dport {numbers}", protocol_name(protocol)))
     })
 }
 
@@ -432,7 +423,6 @@ mod tests {
             locals: Vec::new(),
             gwbridge: None,
             open_bridges: BTreeSet::new(),
-            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             node_index: 1,
             data_path_port: 4789,
@@ -470,7 +460,6 @@ mod tests {
             locals: Vec::new(),
             gwbridge: None,
             open_bridges: BTreeSet::new(),
-            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             node_index: 1,
             data_path_port: 4789,
@@ -493,7 +482,6 @@ mod tests {
             locals: Vec::new(),
             gwbridge: None,
             open_bridges: BTreeSet::new(),
-            mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             node_index: 1,
             data_path_port: 4789,

@@ -12,10 +12,8 @@ use skep_ebpf_loader::IngressEntry;
 use skep_failover::LeaseStatus;
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
-use crate::core::links::{Link, NAME_PREFIX, Snapshot};
+use crate::core::links::{LOOPBACK_INDEX, Link, NAME_PREFIX, Snapshot};
 
-/// Index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
 /// With this many observers or fewer, the failure of one observer leaves no majority. Observers are the nodes
 /// that grant leases for a floating IP. See `docs/concepts/failover.md`.
 const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
@@ -78,35 +76,12 @@ pub fn placements(
     let mut problems = Vec::new();
     for assignment in assignments.floating_ips.values() {
         let address = assignment.address.ip();
-        let subnet = assignment.address.net();
-        let mut link = choose_link(assignment, subnet, snapshot, data_path_address);
-        // A running interface with IPv6 has at least a link-local address.
-        let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
-        if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
-            let problem = format!(
-                "this node cannot hold floating IP {address}: {} has no IPv6",
-                link.name
-            );
-            problems.extend(assignment.owners.contains(&self_index).then_some(problem));
-        } else if link.is_none()
-            && !assignment.interface.is_empty()
-            && assignment.owners.contains(&self_index)
-        {
-            let name = &assignment.interface;
-            problems.push(format!(
-                "this node cannot hold floating IP {address}: it has no interface {name}"
-            ));
-        }
-        let interface = link.and_then(|link| interface(link, subnet, snapshot));
-        if let Some(link) = link
-            && interface.is_none()
-            && assignment.owners.contains(&self_index)
-        {
-            let name = &link.name;
-            problems.push(format!(
-                "this node cannot hold floating IP {address}: {name} is not an Ethernet interface"
-            ));
-        }
+        let interface = choose_interface(assignment, snapshot, data_path_address).unwrap_or_else(|reason| {
+            if assignment.owners.contains(&self_index) {
+                problems.push(format!("this node cannot hold floating IP {address}: {reason}"));
+            }
+            None
+        });
         let unconfirmed = assignment
             .provider
             .iter()
@@ -136,7 +111,30 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
     entries.collect()
 }
 
-/// Chooses the interface for a floating IP. Prefers the configured interface, then an interface in the
+/// Returns the interface for a floating IP, or the reason why the configured or chosen link is unusable.
+fn choose_interface(
+    assignment: &FloatingIpAssignment,
+    snapshot: &Snapshot,
+    data_path_address: IpAddr,
+) -> Result<Option<Interface>, String> {
+    let subnet = assignment.address.net();
+    let Some(link) = choose_link(assignment, subnet, snapshot, data_path_address) else {
+        return match assignment.interface.as_str() {
+            "" => Ok(None),
+            name => Err(format!("it has no interface {name}")),
+        };
+    };
+    // A running interface with IPv6 has at least a link-local address.
+    if assignment.address.ip().is_ipv6() && link.running && !link.addresses.iter().any(IpAddr::is_ipv6) {
+        return Err(format!("{} has no IPv6", link.name));
+    }
+    match interface(link, subnet, snapshot) {
+        None => Err(format!("{} is not an Ethernet interface", link.name)),
+        found => Ok(found),
+    }
+}
+
+/// Chooses the link for a floating IP. Prefers the configured interface, then an interface in the
 /// address's subnet. Otherwise the address is routed: a public address arrives on the default route's
 /// interface, and a private address on the data path's interface.
 fn choose_link<'a>(
@@ -151,7 +149,7 @@ fn choose_link<'a>(
     let outside = snapshot
         .links
         .iter()
-        .filter(|link| link.index != LOOPBACK && !link.name.starts_with(NAME_PREFIX));
+        .filter(|link| link.index != LOOPBACK_INDEX && !link.name.starts_with(NAME_PREFIX));
     let address = subnet.addr();
     let data_path = snapshot.by_address(data_path_address);
     let has_default_route =
@@ -179,14 +177,11 @@ fn choose_link<'a>(
 /// Describes `link` as the interface for a floating IP. Returns `None` if the link has no Ethernet address,
 /// because the floating IP could not be announced on it.
 fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
-    let in_subnet = link.subnets.iter().find_map(|local| match local {
-        IpNet::V4(local) if subnet.contains(&IpAddr::V4(local.addr())) => Some(local.addr()),
-        _ => None,
-    });
-    let first = link.subnets.iter().find_map(|local| match local {
+    let mut own_v4 = link.subnets.iter().filter_map(|local| match local {
         IpNet::V4(local) => Some(local.addr()),
         IpNet::V6(_) => None,
     });
+    let in_subnet = own_v4.clone().find(|local| subnet.contains(&IpAddr::V4(*local)));
     let has_route = snapshot
         .links
         .iter()
@@ -198,7 +193,7 @@ fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interfac
         name: link.name.clone(),
         mac: link.mac.as_slice().try_into().ok()?,
         carrier: link.running,
-        local_address: in_subnet.or(first),
+        local_address: in_subnet.or(own_v4.next()),
         router: snapshot.routers.get(&link.index).copied(),
         route,
     })

@@ -97,16 +97,14 @@ impl FlowAggregator {
                 .and_then(|address| self.names.get(&address));
             to.name = name.cloned().unwrap_or_default();
         }
-        flows.extend(
-            take(&mut self.denied)
-                .into_iter()
-                .map(|((client, name), packets)| Flow {
-                    at,
-                    node: node.clone(),
-                    packets,
-                    ..names.denied_query(client, name)
-                }),
-        );
+        for ((client, name), packets) in take(&mut self.denied) {
+            flows.push(Flow {
+                at,
+                node: node.clone(),
+                packets,
+                ..names.denied_query(client, name)
+            });
+        }
         flows
     }
 }
@@ -168,6 +166,11 @@ impl<'a> NameIndex<'a> {
             .map_or_else(String::new, ToString::to_string)
     }
 
+    fn published_service(&self, protocol: u8, port: u16) -> String {
+        let service = self.published.get(&(protocol, port));
+        service.map_or_else(String::new, ToString::to_string)
+    }
+
     fn add_services(&mut self, assignments: &'a Assignments) {
         for service in assignments.services.values() {
             for vip in &service.vips {
@@ -206,10 +209,10 @@ impl<'a> NameIndex<'a> {
     fn add_endpoints(&mut self, assignments: &'a Assignments) {
         let services = assignments.services.values();
         let mut services: BTreeMap<&str, &str> = services
-            .map(|one| (one.service_id.as_str(), one.name.as_str()))
+            .map(|service| (service.service_id.as_str(), service.name.as_str()))
             .collect();
         let published = assignments.published.values();
-        services.extend(published.map(|one| (one.service_id.as_str(), one.service_name.as_str())));
+        services.extend(published.map(|entry| (entry.service_id.as_str(), entry.service_name.as_str())));
         for endpoint in assignments.endpoints.values() {
             let name = endpoint.names.first().map_or("", String::as_str);
             let ending = format!(".{}", endpoint.id);
@@ -250,8 +253,7 @@ impl<'a> NameIndex<'a> {
             }
         };
         if sample.dropped == Some(DropReason::RestrictedPort) {
-            let service = self.published.get(&(sample.protocol, to.port));
-            to.service = service.map_or_else(String::new, ToString::to_string);
+            to.service = self.published_service(sample.protocol, to.port);
         }
         let violated = sample.dropped.or(sample.audited);
         Flow {
@@ -327,21 +329,14 @@ impl<'a> NameIndex<'a> {
             to.node.clone_from(&owner.node);
         }
         if to.service.is_empty() && is_client {
-            let service = self.published.get(&(sample.protocol, dialed.port()));
-            to.service = service.map_or_else(String::new, ToString::to_string);
+            to.service = self.published_service(sample.protocol, dialed.port());
         }
-        match sample.task {
-            Some(task) => {
-                let chosen = self.flow_end(network, task);
-                let service = if chosen.service.is_empty() {
-                    to.service
-                } else {
-                    chosen.service
-                };
-                FlowEnd { service, ..chosen }
-            }
-            None => to,
+        let Some(task) = sample.task else { return to };
+        let mut chosen = self.flow_end(network, task);
+        if chosen.service.is_empty() {
+            chosen.service = to.service;
         }
+        chosen
     }
 
     /// Searches all networks for the owner of an address, and returns the owner if there is exactly one. This

@@ -1,5 +1,5 @@
-//! Skep's rules in the iptables chains of other programs, such as Docker and ufw. They let Skep's packets pass.
-//! `io/iptables.rs` runs `iptables`.
+//! Skep's rules in the iptables chains of other programs, such as Docker and ufw. They let Skep's packets
+//! pass. `io/iptables.rs` runs `iptables`.
 
 use crate::core::constants::RESOLVER;
 use crate::core::links::{HOST_NAME, NAME_PREFIX};
@@ -30,9 +30,19 @@ impl Chain {
     /// and the chain's name.
     pub fn rules(self) -> Vec<Vec<String>> {
         match self {
-            Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
-            Chain::Input => vec![resolver_rule()],
-            Chain::Output => vec![mesh_rule()],
+            // Containers may send anything, but receive only replies and DNATed connections.
+            Chain::DockerUser | Chain::Forward => vec![
+                accept_rule(&format!("-i {NAME_PREFIX}+"), COMMENT),
+                accept_rule(
+                    &format!("-o {NAME_PREFIX}+ -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
+                    COMMENT,
+                ),
+            ],
+            // Lets containers reach their node's DNS and metrics.
+            Chain::Input => vec![accept_rule(&format!("-i {NAME_PREFIX}+ -d {RESOLVER}"), COMMENT)],
+            // Lets the node's processes reach published ports. Oracle's OS images reject all output to
+            // link-local addresses.
+            Chain::Output => vec![accept_rule(&format!("-o {HOST_NAME} -d 169.254.0.0/16"), COMMENT)],
         }
     }
 }
@@ -57,7 +67,7 @@ pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     may_block(Chain::Forward, forward).then_some(Chain::Forward)
 }
 
-/// Whether a line of `iptables -S` is one of `accept_rules`.
+/// Whether a line of `iptables -S` is one of [`Chain::rules`].
 pub fn is_own_rule(line: &str) -> bool {
     // Some versions of iptables print the comment in quotes.
     line.replace('"', "").contains(&format!("--comment {COMMENT} "))
@@ -72,10 +82,8 @@ const FORWARDED_COMMENT: &str = "skep-move";
 /// The `iptables` arguments of the rule that accepts connections which another host forwards during a
 /// migration (`port_forwarding/`). That host has already checked the client.
 pub fn forwarded_rule() -> Vec<String> {
-    let rule = format!(
-        "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"
-    );
-    rule.split(' ').map(str::to_string).collect()
+    let matches = format!("-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x}");
+    accept_rule(&matches, FORWARDED_COMMENT)
 }
 
 /// Whether [`forwarded_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
@@ -89,53 +97,12 @@ pub fn is_forwarded_rule_first(listed: &str) -> bool {
 /// The `ip6tables` arguments of the rule that accepts bridged frames. [`is_own_rule`] deliberately does not
 /// match this rule, because it must stay as long as the chain's policy is DROP.
 pub fn bridged_rule() -> Vec<String> {
-    let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
+    accept_rule("-m physdev --physdev-is-bridged", "skep-bridged")
+}
+
+fn accept_rule(matches: &str, comment: &str) -> Vec<String> {
+    let rule = format!("{matches} -m comment --comment {comment} -j ACCEPT");
     rule.split(' ').map(str::to_string).collect()
-}
-
-/// The rule that lets containers reach their node's DNS and metrics.
-fn resolver_rule() -> Vec<String> {
-    let any = format!("{NAME_PREFIX}+");
-    let resolver = RESOLVER.to_string();
-    let args = [
-        "-i",
-        &any,
-        "-d",
-        &resolver,
-        "-m",
-        "comment",
-        "--comment",
-        COMMENT,
-        "-j",
-        "ACCEPT",
-    ];
-    args.map(str::to_string).to_vec()
-}
-
-/// The rule that lets the node's processes reach published ports. It is needed because Oracle's OS images
-/// reject all output to link-local addresses.
-fn mesh_rule() -> Vec<String> {
-    let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
-    rule.split(' ').map(str::to_string).collect()
-}
-
-/// The rules that let our packets pass. Containers may send anything, but receive only replies and DNATed
-/// connections.
-fn accept_rules() -> [Vec<String>; 2] {
-    let any = format!("{}+", NAME_PREFIX);
-    let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
-    let rule = |head: &[&str]| head.iter().chain(&comment).map(ToString::to_string).collect();
-    [
-        rule(&["-i", &any]),
-        rule(&[
-            "-o",
-            &any,
-            "-m",
-            "conntrack",
-            "--ctstate",
-            "RELATED,ESTABLISHED,DNAT",
-        ]),
-    ]
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
+/// The index of `lo` in every network namespace.
+pub const LOOPBACK_INDEX: u32 = 1;
 /// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this
 /// group.
 pub const ENDPOINT_GROUP: u32 = 0x736b;

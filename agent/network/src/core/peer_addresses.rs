@@ -19,16 +19,13 @@ const NOT_ROUTED: [Ipv4Net; 2] = [
 ];
 
 pub fn is_public(address: IpAddr) -> bool {
-    let address = match address {
-        IpAddr::V4(address) => address,
-        IpAddr::V6(address) => {
-            return !(address.is_unique_local() || address.is_loopback() || address.is_unicast_link_local());
+    let is_internal = match address {
+        IpAddr::V4(v4) => {
+            v4.is_private() || v4.is_link_local() || NOT_ROUTED.iter().any(|range| range.contains(&v4))
         }
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_unicast_link_local(),
     };
-    !(address.is_private()
-        || address.is_loopback()
-        || address.is_link_local()
-        || NOT_ROUTED.iter().any(|range| range.contains(&address)))
+    !is_internal && !address.is_loopback()
 }
 
 pub fn advertises_public(peer: &PeerAssignment) -> bool {

@@ -39,7 +39,8 @@ fn pattern_identity(pattern: &str) -> u64 {
     hash64(&format!("dns/{pattern}"))
 }
 
-/// The identities of a workload's service and stack. A workload outside of a stack is a stack of its own.
+/// The identities of a workload's service and stack. An *identity* is the hash of a name, which rules
+/// refer to. A workload without a stack counts as its own stack.
 pub fn identities(workload: &WorkloadAssignment) -> [u64; 2] {
     let service = match workload.is_container {
         true => container_identity(&workload.name),
@@ -280,10 +281,8 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
 /// The identities that may connect, with their ports. The managers refuse an invalid label. If an invalid
 /// label arrives anyway, no client is allowed.
 fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
-    let rules = owner
-        .ingress
-        .as_deref()
-        .and_then(|text| policy_rules::parse_ingress(text).ok());
+    let label = owner.ingress.as_deref();
+    let rules = label.and_then(|text| policy_rules::parse_ingress(text).ok());
     let peers = |source: Source| match source {
         Source::Service(name) => full_names(&name, &owner.stack)
             .map(|name| service_identity(&name))
@@ -301,10 +300,8 @@ fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
 
 /// Like [`ingress_rules`], for the allowed destinations.
 fn egress_rules(owner: &WorkloadAssignment) -> Vec<(Destination, PortRange)> {
-    let rules = owner
-        .egress
-        .as_deref()
-        .and_then(|text| policy_rules::parse_egress(text).ok());
+    let label = owner.egress.as_deref();
+    let rules = label.and_then(|text| policy_rules::parse_egress(text).ok());
     rules
         .into_iter()
         .flatten()

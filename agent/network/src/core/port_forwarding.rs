@@ -1,7 +1,8 @@
 //! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm.
 //! `agent/migrate/src/port_forwarding.rs` applies it.
 //!
-//! - [`host`]: this host's copy of the forwarding table, and the connection marks.
+//! - [`table`]: the forwarding table, which all hosts share.
+//! - [`host`]: this host's copy of the table, and the connection marks.
 //! - [`targets`]: chooses the hosts that get the connections, based on health checks.
 //! - [`rules`]: the text of the nftables table, and the routes for replies.
 //! - [`mesh`]: the changes to the data plane of a migrated host.

@@ -1,5 +1,5 @@
-//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as
-//! `network-problem`.
+//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show them, by default
+//! with the id `network-problem`.
 
 use skep_model::api::finding::{Finding, Severity};
 

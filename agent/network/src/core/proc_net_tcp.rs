@@ -3,6 +3,7 @@
 //! ports to open and for connections to end.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// The socket states in the `st` column (include/net/tcp_states.h).
 const ESTABLISHED: u8 = 1;
@@ -28,11 +29,7 @@ pub struct Sockets {
 
 /// Parses the IPv4 and IPv6 socket tables. Skips lines that describe no socket.
 pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
-    let lines: Vec<SocketEntry> = [tcp, tcp6]
-        .iter()
-        .flat_map(|t| t.lines())
-        .filter_map(parse_line)
-        .collect();
+    let lines: Vec<SocketEntry> = tcp.lines().chain(tcp6.lines()).filter_map(parse_line).collect();
     let listening = lines.iter().filter(|l| l.state == LISTEN);
     let all: BTreeSet<u16> = listening.clone().map(|l| l.port).collect();
     let served = lines
@@ -91,12 +88,11 @@ fn is_loopback(address: &str) -> Option<bool> {
         .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())
         .collect();
     let bytes: Vec<u8> = words?.into_iter().flat_map(u32::to_ne_bytes).collect();
-    match bytes.as_slice() {
-        [first, _, _, _] => Some(*first == 127),
-        [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, first, ..] => Some(*first == 127),
-        [head @ .., 1] if head.len() == 15 => Some(head.iter().all(|b| *b == 0)),
-        bytes => (bytes.len() == 16).then_some(false),
-    }
+    let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+    };
+    Some(address.to_canonical().is_loopback())
 }
 
 #[cfg(test)]

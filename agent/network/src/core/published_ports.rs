@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use skep_ebpf_loader::Protocol;
-use skep_model::{Assignments, Protocol as ModelProtocol, PublishMode};
+use skep_model::{Assignments, PortConfig, Protocol as ModelProtocol, PublishMode};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port {
@@ -40,21 +40,26 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
 /// The ports that every node serves on its own addresses. Ports that are tied to a floating IP are left out.
 pub fn published_ports(assignments: &Assignments) -> BTreeSet<Port> {
     let services = assignments.published.values();
-    let ports = services
+    services
         .filter(|service| service.floating_ip.is_none())
-        .flat_map(|service| &service.ports)
-        .filter(|port| port.publish_mode == PublishMode::Ingress as i32);
-    ports
-        .filter_map(|port| {
-            let number = u16::try_from(port.published_port)
-                .ok()
-                .filter(|&number| number != 0)?;
-            Some(Port {
-                protocol: protocol_of(port.protocol)?,
-                number,
-            })
-        })
+        .flat_map(|service| ports_in_mode(&service.ports, PublishMode::Ingress))
         .collect()
+}
+
+/// Returns the ports that `configs` publish in `mode`. Skips ports without a valid number, and protocols that
+/// the data plane does not support.
+pub fn ports_in_mode(configs: &[PortConfig], mode: PublishMode) -> impl Iterator<Item = Port> {
+    let in_mode = configs
+        .iter()
+        .filter(move |config| config.publish_mode == mode as i32);
+    in_mode.filter_map(|config| {
+        Some(Port {
+            protocol: protocol_of(config.protocol)?,
+            number: u16::try_from(config.published_port)
+                .ok()
+                .filter(|&number| number != 0)?,
+        })
+    })
 }
 
 /// Joins consecutive port numbers into ranges such as `5000-5099`, for nft and for messages.

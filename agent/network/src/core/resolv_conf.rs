@@ -4,7 +4,6 @@
 //! The resolver forwards queries to the task's own DNS servers. The file omits those servers, because some
 //! clients query all listed servers at once, and only Skep's resolver knows the swarm's names.
 
-use std::fmt::Write;
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
@@ -51,18 +50,13 @@ pub fn resolv_conf(resolver: Ipv4Addr, defaults: &DnsConfig, dns: Option<&DnsCon
     let mut text = format!("nameserver {resolver}\n");
     // "." stands for no search domain (docker --dns-search=.).
     if !search.is_empty() && search != ["."] {
-        write_line(&mut text, "search", &search.join(" "));
+        text += &format!("search {}\n", search.join(" "));
     }
     let mut options = or_default(&dns.options, &defaults.options);
     if !options.iter().any(|o| o.starts_with("ndots:")) {
         options.push("ndots:0".to_string());
     }
-    write_line(&mut text, "options", &options.join(" "));
-    text
-}
-
-fn write_line(text: &mut String, key: &str, value: &str) {
-    writeln!(text, "{key} {value}").expect("a String takes every write");
+    format!("{text}options {}\n", options.join(" "))
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 
 use crate::core::links::ENDPOINT_GROUP;
-use crate::core::published_ports::{protocol_name, ranges};
+use crate::core::nft_syntax::{nft_set, port_set};
+use crate::core::published_ports::protocol_name;
 
 /// The lowest port that a process can bind without privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
@@ -38,11 +39,10 @@ pub fn chains(tables: &Tables) -> String {
             continue;
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
-            if !ports.is_empty() {
+            if let Some(ports) = port_set(ports) {
                 // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft
                 // has created that set.
-                let ports = ranges(ports).join(", ");
-                let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
+                let is_taken = format!("meta nfproto {family} {name} sport {ports}");
                 dispatch += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
                 check += &format!("\t\t{is_taken} goto skep_taken_port\n");
             }
@@ -52,15 +52,14 @@ pub fn chains(tables: &Tables) -> String {
     if dispatch.is_empty() || uplinks.is_empty() {
         return String::new();
     }
-    let uplinks: Vec<String> = uplinks.iter().map(ToString::to_string).collect();
-    let uplinks = uplinks.join(", ");
+    let uplinks = nft_set(uplinks);
     format!(
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
 \t}}
 {remap}\tchain skep_source_ports {{
 \t\ttype nat hook postrouting priority srcnat - 1; policy accept;
-\t\toif != {{ {uplinks} }} accept
+\t\toif != {uplinks} accept
 {dispatch}\t}}
 \tchain skep_taken_port {{
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
@@ -69,7 +68,7 @@ pub fn chains(tables: &Tables) -> String {
 {check}\t}}
 \tchain skep_source_check {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
-\t\tct status & (snat | confirmed) == snat oif {{ {uplinks} }} goto skep_translated
+\t\tct status & (snat | confirmed) == snat oif {uplinks} goto skep_translated
 \t}}
 "
     )

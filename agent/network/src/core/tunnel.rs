@@ -146,6 +146,14 @@ pub struct TunnelKeyPair {
 }
 
 impl TunnelKeyPair {
+    fn new(slot: u32, key: &PrivateKey, now_s: u64) -> Self {
+        Self {
+            slot,
+            private_key: *key.bytes(),
+            created_at_s: now_s,
+        }
+    }
+
     pub fn private_key(&self) -> PrivateKey {
         PrivateKey::new(self.private_key)
     }
@@ -153,27 +161,18 @@ impl TunnelKeyPair {
 
 impl Keys {
     pub fn new(key: &PrivateKey, now_s: u64) -> Self {
-        let pair = TunnelKeyPair {
-            slot: 0,
-            private_key: *key.bytes(),
-            created_at_s: now_s,
-        };
         Self {
-            pairs: vec![pair],
+            pairs: vec![TunnelKeyPair::new(0, key, now_s)],
             sending: 0,
             since_s: now_s,
         }
     }
 
-    fn newest(&self) -> Option<&TunnelKeyPair> {
-        self.pairs.last()
-    }
-
     /// Whether the key pair should be replaced. A pair whose creation time is far in the future (a wrong
     /// clock) is replaced, too.
     pub fn is_expired(&self, now_s: u64) -> bool {
-        self.newest()
-            .is_none_or(|pair| now_s.abs_diff(pair.created_at_s) >= KEY_LIFETIME_SECS)
+        let newest = self.pairs.last();
+        newest.is_none_or(|pair| now_s.abs_diff(pair.created_at_s) >= KEY_LIFETIME_SECS)
     }
 
     /// Starts a key rotation. Returns `false` if one is already in progress.
@@ -181,12 +180,8 @@ impl Keys {
         let [old] = self.pairs.as_slice() else {
             return false;
         };
-        let pair = TunnelKeyPair {
-            slot: 1 - (old.slot & 1),
-            private_key: *key.bytes(),
-            created_at_s: now_s,
-        };
-        self.pairs.push(pair);
+        let free_slot = 1 - (old.slot & 1);
+        self.pairs.push(TunnelKeyPair::new(free_slot, key, now_s));
         true
     }
 

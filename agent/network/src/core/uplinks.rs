@@ -7,11 +7,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use skep_ebpf_loader::{UplinkEntry, UplinkKind};
 use skep_model::{Address, NodeDescription};
 
-use crate::core::links::{Link, LinkLayer, NAME_PREFIX, Snapshot};
+use crate::core::links::{LOOPBACK_INDEX, Link, LinkLayer, NAME_PREFIX, Snapshot};
 use crate::core::peer_addresses::is_public;
-
-/// Index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
 
 /// Returns every interface that has an address of the node or a floating IP, except Docker's bridges. An
 /// uplink is *primary* if it has the data path address or a default route. Primary uplinks come first. The
@@ -31,7 +28,8 @@ pub fn uplinks(
         true => &snapshot.default_routes_v6,
         false => &snapshot.default_routes,
     };
-    let candidates = host_links(snapshot).filter(|link| link.index != LOOPBACK && link.bridge.is_none());
+    let candidates =
+        host_links(snapshot).filter(|link| link.index != LOOPBACK_INDEX && link.bridge.is_none());
     let entries = candidates.filter_map(|link| {
         let has_default_route = default_routes.contains(&link.index);
         let is_primary = has_default_route || link.addresses.contains(&data_path_address);
@@ -63,7 +61,7 @@ pub fn uplinks(
     if let Some(first) = uplinks.first_mut() {
         first
             .addresses
-            .extend(snapshot.by_index(LOOPBACK).into_iter().flat_map(addresses));
+            .extend(snapshot.by_index(LOOPBACK_INDEX).into_iter().flat_map(addresses));
     }
     uplinks
 }
@@ -87,9 +85,9 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
         .collect()
 }
 
-/// Returns the value of [`NodeDescription::other_addresses`]. The list has a max length. Public addresses
-/// come first, because egress rules would treat an omitted public address as part of the internet. Floating
-/// IPs are omitted, so that a failover does not change the node's description.
+/// Returns the value of [`NodeDescription::other_addresses`]. The list's length is limited. Public
+/// addresses come first, because egress rules would treat an omitted public address as part of the internet.
+/// Floating IPs are omitted, so that a failover does not change the node's description.
 pub fn reported_addresses(
     uplinks: &[UplinkEntry],
     data_path_address: IpAddr,

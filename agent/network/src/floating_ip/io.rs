@@ -6,7 +6,7 @@ pub(crate) mod address_reconciler;
 pub mod anycast;
 pub(crate) mod dsr_check;
 pub(crate) mod failover_actions;
-pub(crate) mod interfaces;
+pub(crate) mod interface_addresses;
 pub(crate) mod provider;
 pub(crate) mod provider_hook;
 pub(crate) mod raw_socket;

@@ -1,5 +1,4 @@
 //! Pure functions that build the configuration for this node's gateway and sum its counters.
 
 pub(crate) mod config;
-pub(crate) mod input;
 pub mod stats;

@@ -1,6 +1,6 @@
-//! Opens DNS sockets inside a container and redirects its queries to them. Undoes that when the container
-//! leaves the swarm's networks. The nftables rules are in `core/container_rules.rs`. Also finds the ports on
-//! which a container listens only for IPv4.
+//! Opens DNS sockets inside a container and redirects its queries to them. Removes the redirect when the
+//! container leaves the swarm's networks. The nftables rules are in `core/container_dns_redirect.rs`. Also
+//! finds the ports on which a container listens only for IPv4.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_dns::{ServerError, Sockets};
 use skep_host::error_format::chain;
 
-use crate::core::container_rules::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
+use crate::core::container_dns_redirect::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
 use crate::core::proc_net_tcp::server_ports;
 use crate::core::published_ports::{Port, protocol_name};
 use crate::io::tool_error::ToolError;
@@ -28,13 +28,10 @@ pub enum SandboxError {
 
 /// Whether the namespace exists. If the check fails, the namespace counts as missing.
 pub fn exists(namespace: &Path) -> bool {
-    match namespace::exists(namespace) {
-        Ok(exists) => exists,
-        Err(error) => {
-            tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "cannot inspect a container's namespace");
-            false
-        }
-    }
+    namespace::exists(namespace).unwrap_or_else(|error| {
+        tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "cannot inspect a container's namespace");
+        false
+    })
 }
 
 /// Opens the DNS sockets inside the container.
@@ -51,13 +48,9 @@ pub fn bind(namespace: &Path) -> Result<Sockets, SandboxError> {
 ///
 /// # Errors
 /// When the rules cannot be applied in the namespace.
-pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
-    Ok(nft::apply_inside(
-        namespace,
-        "redirect a container's DNS queries",
-        &dns_redirect_script(),
-    )
-    .await?)
+pub async fn redirect(namespace: &Path) -> Result<(), ToolError> {
+    let operation = "redirect a container's DNS queries";
+    nft::apply_inside(namespace, operation, &dns_redirect_script()).await
 }
 
 /// Removes the redirection, so that the container's queries go to Docker's resolver again.
@@ -65,20 +58,12 @@ pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
 /// # Errors
 /// When the rules cannot be applied in the namespace. It is not an error if the container has exited
 /// meanwhile.
-pub async fn remove_redirect(namespace: &Path) -> Result<(), SandboxError> {
-    match apply_removal(namespace).await {
+pub async fn remove_redirect(namespace: &Path) -> Result<(), ToolError> {
+    let operation = "remove a container's DNS redirect";
+    match nft::apply_inside(namespace, operation, dns_redirect_removal_script()).await {
         Err(_) if !exists(namespace) => Ok(()),
-        released => released,
+        result => result,
     }
-}
-
-async fn apply_removal(namespace: &Path) -> Result<(), SandboxError> {
-    Ok(nft::apply_inside(
-        namespace,
-        "remove a container's DNS redirect",
-        dns_redirect_removal_script(),
-    )
-    .await?)
 }
 
 /// Returns the subset of `ports` for which the container has an IPv4 socket, but no IPv6 socket.

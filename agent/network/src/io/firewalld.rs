@@ -23,6 +23,12 @@ const REQUIRED_PATHS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socke
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 /// The firewalld zone that accepts and forwards all packets. This zone always exists.
 const ZONE: &str = "trusted";
+/// The D-Bus service, object and interface for zones.
+const ZONE_OBJECT: [&str; 3] = [
+    SERVICE,
+    "/org/fedoraproject/FirewallD1",
+    "org.fedoraproject.FirewallD1.zone",
+];
 
 /// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has chosen another zone
 /// for them.
@@ -77,26 +83,15 @@ async fn current_zone() -> Result<String, ToolError> {
 }
 
 async fn change_zone(operation: &'static str, method: &str) -> Result<(), ToolError> {
-    let _zone: String = dbus_call(
-        operation,
-        ZONE_OBJECT,
-        &[method, "ss", ZONE, &interface_pattern()],
-    )
-    .await?;
+    let args = [method, "ss", ZONE, &interface_pattern()];
+    let _zone: String = dbus_call(operation, ZONE_OBJECT, &args).await?;
     Ok(())
 }
 
-/// The pattern that matches all our interfaces.
+/// The pattern that matches all of Skep's interfaces.
 fn interface_pattern() -> String {
     format!("{NAME_PREFIX}+")
 }
-
-/// The D-Bus service, object and interface for zones.
-const ZONE_OBJECT: [&str; 3] = [
-    SERVICE,
-    "/org/fedoraproject/FirewallD1",
-    "org.fedoraproject.FirewallD1.zone",
-];
 
 /// What `busctl --json=short` prints.
 #[derive(Deserialize)]

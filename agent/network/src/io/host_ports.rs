@@ -20,10 +20,8 @@ use crate::core::links::Snapshot;
 use crate::core::published_ports::{Port, protocol_name};
 use crate::io::port_owner;
 use crate::io::port_proxy::Proxy;
+use crate::io::resolv_conf::{DNS_PORT, STUB_RESOLVER};
 
-const DNS_PORT: u16 = 53;
-/// The address of systemd-resolved's stub resolver. It appears in no interface's address list.
-const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
 /// The interval between attempts to bind a port that was just released. Such a port stays bound until its
 /// proxy has stopped, and until newly forked child processes have called `exec`.
@@ -209,6 +207,7 @@ fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> 
         .iter()
         .flat_map(|link| link.addresses.iter().copied());
     let addresses = addresses.filter(|address| address.is_ipv4() && *address != RESOLVER);
+    // The address of systemd-resolved's stub is in no interface's address list.
     addresses.chain([STUB_RESOLVER.into()]).collect()
 }
 

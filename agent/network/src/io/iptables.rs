@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::core::firewall_errors::first_error;
 use crate::core::iptables_rules::{
     Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
 };
-use crate::core::tool_errors::first_error;
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
 
@@ -33,10 +33,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn ensure() -> Result<bool, ToolError> {
     let has_docker_chain = ensure_forward(IPV4).await?;
     for chain in [Chain::Input, Chain::Output] {
-        if list(IPV4, chain)
-            .await?
-            .is_some_and(|rules| may_block(chain, &rules) && count_own_rules(&rules) == 0)
-        {
+        let listed = list(IPV4, chain).await?;
+        if listed.is_some_and(|rules| may_block(chain, &rules) && count_own_rules(&rules) == 0) {
             add_to(IPV4, chain).await?;
         }
     }
@@ -62,19 +60,11 @@ pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
         let rule = bridged_rule();
         if !has_rule(IPV6, Chain::Forward, &rule).await? {
             let operation = "add the rule that accepts bridged frames";
-            check_status(
-                IPV6,
-                operation,
-                run(IPV6, operation, &["-A", "FORWARD"], &rule).await?,
-            )?;
+            run_checked(IPV6, operation, &["-A", "FORWARD"], &rule).await?;
         }
     }
     let operation = "set the FORWARD policy";
-    check_status(
-        IPV6,
-        operation,
-        run(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?,
-    )?;
+    run_checked(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?;
     ensure_forward(IPV6).await.map(drop)
 }
 
@@ -108,10 +98,8 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
 pub async fn remove() -> Result<(), ToolError> {
     for tool in [IPV4, IPV6] {
         for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
-            if list(tool, chain)
-                .await?
-                .is_some_and(|rules| count_own_rules(&rules) > 0)
-            {
+            let listed = list(tool, chain).await?;
+            if listed.is_some_and(|rules| count_own_rules(&rules) > 0) {
                 remove_from(tool, chain).await?;
             }
         }
@@ -125,26 +113,17 @@ pub async fn remove() -> Result<(), ToolError> {
 /// # Errors
 /// When iptables refuses.
 pub async fn add_forwarded_rule() -> Result<(), ToolError> {
-    let Some(chain) = list(IPV4, Chain::Forward)
-        .await?
-        .as_deref()
-        .and_then(chain_for_rules)
-    else {
+    let forward = list(IPV4, Chain::Forward).await?;
+    let Some(chain) = forward.as_deref().and_then(chain_for_rules) else {
         return Ok(());
     };
-    if list(IPV4, chain)
-        .await?
-        .is_none_or(|listed| is_forwarded_rule_first(&listed))
-    {
+    let listed = list(IPV4, chain).await?;
+    if listed.is_none_or(|rules| is_forwarded_rule_first(&rules)) {
         return Ok(());
     }
     remove_forwarded_rule().await?;
-    let operation = "add the rule that accepts passed connections";
-    check_status(
-        IPV4,
-        operation,
-        run(IPV4, operation, &["-I", chain.name()], &forwarded_rule()).await?,
-    )
+    let operation = "add the rule that accepts forwarded connections";
+    run_checked(IPV4, operation, &["-I", chain.name()], &forwarded_rule()).await
 }
 
 /// Removes the rule that accepts forwarded connections.
@@ -153,14 +132,10 @@ pub async fn add_forwarded_rule() -> Result<(), ToolError> {
 /// When iptables refuses.
 pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
     let rule = forwarded_rule();
-    let operation = "remove the rule that accepts passed connections";
+    let operation = "remove the rule that accepts forwarded connections";
     for chain in [Chain::DockerUser, Chain::Forward] {
         while list(IPV4, chain).await?.is_some() && has_rule(IPV4, chain, &rule).await? {
-            check_status(
-                IPV4,
-                operation,
-                run(IPV4, operation, &["-D", chain.name()], &rule).await?,
-            )?;
+            run_checked(IPV4, operation, &["-D", chain.name()], &rule).await?;
         }
     }
     Ok(())
@@ -187,11 +162,7 @@ async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
         if !has_rule(tool, chain, &rule).await? {
             let operation = "add a rule that lets containers' packets pass";
-            check_status(
-                tool,
-                operation,
-                run(tool, operation, &["-I", chain.name()], &rule).await?,
-            )?;
+            run_checked(tool, operation, &["-I", chain.name()], &rule).await?;
         }
     }
     Ok(())
@@ -201,11 +172,7 @@ async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> 
     for rule in chain.rules() {
         if has_rule(tool, chain, &rule).await? {
             let operation = "remove a rule that lets containers' packets pass";
-            check_status(
-                tool,
-                operation,
-                run(tool, operation, &["-D", chain.name()], &rule).await?,
-            )?;
+            run_checked(tool, operation, &["-D", chain.name()], &rule).await?;
         }
     }
     Ok(())
@@ -216,7 +183,14 @@ async fn has_rule(tool: &'static str, chain: Chain, rule: &[String]) -> Result<b
     Ok(output.status.success())
 }
 
-fn check_status(tool: &'static str, operation: &'static str, output: Output) -> Result<(), ToolError> {
+/// Like [`run`], but an unsuccessful exit status is an error.
+async fn run_checked(
+    tool: &'static str,
+    operation: &'static str,
+    head: &[&str],
+    rule: &[String],
+) -> Result<(), ToolError> {
+    let output = run(tool, operation, head, rule).await?;
     if output.status.success() {
         return Ok(());
     }

@@ -2,8 +2,8 @@
 //! rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`.
 //! The names and MTUs of interfaces are in `core/links.rs`.
 
+mod egress_ipv6;
 mod ingress_ipv6;
-mod ipv6_routes;
 pub(crate) mod parse;
 mod repair;
 mod tunnel;
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use ipnet::{IpNet, Ipv4Net};
+use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::{InfoData, InfoVeth, LinkMessage};
 use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::{
@@ -48,7 +49,6 @@ const NO_VNI: u32 = 0;
 pub enum LinkError {
     #[error("open rtnetlink: {0}")]
     Open(#[source] io::Error),
-
     #[error("{operation} {object}: {source}")]
     Change {
         operation: &'static str,
@@ -100,10 +100,8 @@ impl Links {
     /// # Errors
     /// When the socket cannot be opened.
     pub fn open() -> Result<Self, LinkError> {
-        let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
-        tokio::spawn(connection);
         Ok(Self {
-            handle,
+            handle: connect()?,
             dump_lock: Arc::default(),
         })
     }
@@ -118,21 +116,18 @@ impl Links {
         let mut messages = subscribe()?;
         tokio::spawn(async move {
             while !changes.is_closed() {
-                match messages.next().await {
-                    Some(_) => changes.send_modify(|count| *count += 1),
-                    // The kernel ends the stream when there are too many events at once, so the task
-                    // subscribes again.
-                    None => {
-                        sleep(RESUBSCRIBE_DELAY).await;
-                        match subscribe() {
-                            Ok(stream) => messages = stream,
-                            Err(error) => {
-                                tracing::warn!(error = %chain(&error), "cannot subscribe to interface changes")
-                            }
+                // The kernel ends the stream when there are too many events at once, so the task subscribes
+                // again.
+                if messages.next().await.is_none() {
+                    sleep(RESUBSCRIBE_DELAY).await;
+                    match subscribe() {
+                        Ok(stream) => messages = stream,
+                        Err(error) => {
+                            tracing::warn!(error = %chain(&error), "cannot subscribe to interface changes")
                         }
-                        changes.send_modify(|count| *count += 1);
                     }
                 }
+                changes.send_modify(|count| *count += 1);
             }
         });
         Ok(receiver)
@@ -157,16 +152,12 @@ impl Links {
             links: links.collect(),
             ..Snapshot::default()
         };
-        for route in self
-            .routes(RouteMessageBuilder::<Ipv4Addr>::new().build())
-            .await?
-        {
+        let all_v4 = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        for route in self.routes(all_v4).await? {
             read_route(&route, &mut snapshot);
         }
-        for route in self
-            .routes(RouteMessageBuilder::<Ipv6Addr>::new().build())
-            .await?
-        {
+        let all_v6 = RouteMessageBuilder::<Ipv6Addr>::new().build();
+        for route in self.routes(all_v6).await? {
             read_route_v6(&route, &mut snapshot);
         }
         Ok(snapshot)
@@ -180,15 +171,9 @@ impl Links {
 
     async fn subnets(&self) -> Result<BTreeMap<u32, Vec<IpNet>>, LinkError> {
         let guard = self.dump_lock.lock().await;
-        let messages = self
-            .handle
-            .address()
-            .get()
-            .execute()
-            .try_collect::<Vec<_>>()
-            .await;
+        let messages = self.handle.address().get().execute().try_collect().await;
         drop(guard);
-        let messages = messages.map_err(netlink_error("list", "addresses"))?;
+        let messages: Vec<AddressMessage> = messages.map_err(netlink_error("list", "addresses"))?;
         let mut subnets: BTreeMap<u32, Vec<IpNet>> = BTreeMap::new();
         for message in messages.iter().filter(|message| !is_floating_ip(message)) {
             if let Some(subnet) = read_subnet(message) {
@@ -200,13 +185,7 @@ impl Links {
 
     async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
-        let messages = self
-            .handle
-            .route()
-            .get(all)
-            .execute()
-            .try_collect::<Vec<RouteMessage>>()
-            .await;
+        let messages = self.handle.route().get(all).execute().try_collect().await;
         messages.map_err(netlink_error("list", "routes"))
     }
 
@@ -265,15 +244,7 @@ impl Links {
                 .await?;
         }
         if !host.addresses.contains(&IpAddr::V4(RESOLVER)) {
-            let request = self
-                .handle
-                .address()
-                .add(host.index, IpAddr::V4(RESOLVER), 32)
-                .replace();
-            request
-                .execute()
-                .await
-                .map_err(netlink_error("add address", &RESOLVER))?;
+            self.add_address(host.index, RESOLVER).await?;
         }
         Ok(NodeLinks {
             vxlan: vxlan.index,
@@ -298,11 +269,7 @@ impl Links {
                 .gateway(MESH_ADDRESS)
                 .pref_source(bridge.addr())
                 .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));
-            let request = self.handle.route().add(route.build()).replace();
-            request
-                .execute()
-                .await
-                .map_err(netlink_error("add route to", &prefix))?;
+            self.replace_route(route.build(), prefix).await?;
         }
         Ok(())
     }
@@ -406,21 +373,19 @@ impl Links {
     }
 
     async fn add(&self, name: &str, message: LinkMessage) -> Result<(), LinkError> {
-        self.handle
-            .link()
-            .add(message)
-            .execute()
-            .await
-            .map_err(netlink_error("make", &name))
+        let result = self.handle.link().add(message).execute().await;
+        result.map_err(netlink_error("make", name))
     }
 
     async fn set(&self, operation: &'static str, name: &str, message: LinkMessage) -> Result<(), LinkError> {
-        self.handle
-            .link()
-            .set(message)
-            .execute()
-            .await
-            .map_err(netlink_error(operation, &name))
+        let result = self.handle.link().set(message).execute().await;
+        result.map_err(netlink_error(operation, name))
+    }
+
+    async fn add_address(&self, interface: u32, address: Ipv4Addr) -> Result<(), LinkError> {
+        let request = self.handle.address().add(interface, address.into(), 32);
+        let result = request.replace().execute().await;
+        result.map_err(netlink_error("add address", &address))
     }
 
     async fn add_route(
@@ -438,24 +403,27 @@ impl Links {
         if let Some(source) = source {
             route = route.pref_source(source);
         }
-        let route = route.build();
-        self.handle
-            .route()
-            .add(route)
-            .replace()
-            .execute()
-            .await
-            .map_err(netlink_error("add route to", &address))
+        self.replace_route(route.build(), address).await
     }
 
-    async fn add_neighbour(&self, address: Ipv4Addr, interface: u32, mac: &[u8]) -> Result<(), LinkError> {
-        let request = self.handle.neighbours().add(interface, IpAddr::V4(address));
-        let request = request.link_layer_address(mac).replace();
-        request
-            .execute()
-            .await
-            .map_err(netlink_error("add neighbour", &address))
+    /// Adds or replaces a route. `destination` names the route in an error.
+    async fn replace_route(&self, route: RouteMessage, destination: impl ToString) -> Result<(), LinkError> {
+        let result = self.handle.route().add(route).replace().execute().await;
+        result.map_err(netlink_error("add route to", &destination))
     }
+
+    async fn add_neighbour(&self, address: IpAddr, interface: u32, mac: &[u8]) -> Result<(), LinkError> {
+        let request = self.handle.neighbours().add(interface, address);
+        let result = request.link_layer_address(mac).replace().execute().await;
+        result.map_err(netlink_error("add neighbour", &address))
+    }
+}
+
+/// Opens an rtnetlink connection, and spawns the task that drives it.
+pub(crate) fn connect() -> Result<Handle, LinkError> {
+    let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
+    tokio::spawn(connection);
+    Ok(handle)
 }
 
 fn set_node_sysctls() -> Result<(), LinkError> {

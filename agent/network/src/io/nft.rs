@@ -1,6 +1,6 @@
 //! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did
 //! not" and "nft refused to" come from here. The rules are in `core/firewall.rs` and
-//! `core/container_rules.rs`.
+//! `core/container_*.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,10 +11,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::core::container_rules::NOTRACK_SCRIPT;
+use crate::core::container_notrack::NOTRACK_SCRIPT;
 use crate::core::firewall::TABLE;
-use crate::core::tool_errors::first_error;
-use crate::core::{deny_list, dns_rate_limit, port_forwarding, sample_rules};
+use crate::core::firewall_errors::first_error;
+use crate::core::{deny_list, dns_rate_limit, nft_samples, port_forwarding};
 use crate::io::tool_error::ToolError;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub async fn apply(script: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is not installed.
 pub async fn exists() -> Result<bool, ToolError> {
-    has_chain(["inet", TABLE, "skep_postrouting"]).await
+    has_chain("inet", TABLE, "skep_postrouting").await
 }
 
 /// Whether the port forwarding table exists.
@@ -40,7 +40,7 @@ pub async fn exists() -> Result<bool, ToolError> {
 /// # Errors
 /// When nft is not installed.
 pub async fn has_forwarding_table() -> Result<bool, ToolError> {
-    has_chain(["ip", port_forwarding::rules::TABLE, "skep_signs"]).await
+    has_chain("ip", port_forwarding::rules::TABLE, "skep_signs").await
 }
 
 /// Replaces or removes the port forwarding table.
@@ -51,18 +51,9 @@ pub async fn apply_forwarding_table(script: &str) -> Result<(), ToolError> {
     run("replace table skep_passing", &["-f", "-"], script).await
 }
 
-async fn has_chain([family, table, chain]: [&str; 3]) -> Result<bool, ToolError> {
-    match run(
-        "look for Skep's table",
-        &["list", "chain", family, table, chain],
-        "",
-    )
-    .await
-    {
-        Ok(()) => Ok(true),
-        Err(ToolError::Refused(..)) => Ok(false),
-        Err(error) => Err(error),
-    }
+async fn has_chain(family: &str, table: &str, chain: &str) -> Result<bool, ToolError> {
+    let arguments = ["list", "chain", family, table, chain];
+    is_accepted("check for Skep's table", &arguments, "").await
 }
 
 /// Replaces or removes the table that limits the rate of DNS queries from outside.
@@ -88,11 +79,7 @@ pub async fn apply_deny_table(script: &str) -> Result<(), ToolError> {
 /// When nft is not installed.
 pub async fn has_deny_table(name: &str) -> Result<bool, ToolError> {
     let script = format!("flush chain {name} skep_limits\n");
-    match run("look for table skep_deny", &["-c", "-f", "-"], &script).await {
-        Ok(()) => Ok(true),
-        Err(ToolError::Refused(..)) => Ok(false),
-        Err(error) => Err(error),
-    }
+    is_accepted("check for table skep_deny", &["-c", "-f", "-"], &script).await
 }
 
 /// Removes Skep's nftables tables if they exist.
@@ -111,12 +98,8 @@ pub async fn remove() -> Result<(), ToolError> {
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
-    apply_inside(
-        Path::new(namespace),
-        "leave a container untracked",
-        NOTRACK_SCRIPT,
-    )
-    .await
+    let operation = "leave a container untracked";
+    apply_inside(Path::new(namespace), operation, NOTRACK_SCRIPT).await
 }
 
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
@@ -124,7 +107,7 @@ pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is missing or refuses a rule.
 pub async fn check() -> Result<(), ToolError> {
-    for script in sample_rules::scripts() {
+    for script in nft_samples::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
     }
     Ok(())
@@ -139,6 +122,15 @@ pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &st
     nsenter.arg(format!("--net={}", namespace.display()));
     nsenter.args(["nft", "-f", "-"]);
     run_with_input("nft", operation, nsenter, script).await
+}
+
+/// Like [`run`], but returns `false` if nft refuses the command.
+async fn is_accepted(operation: &'static str, arguments: &[&str], input: &str) -> Result<bool, ToolError> {
+    match run(operation, arguments, input).await {
+        Ok(()) => Ok(true),
+        Err(ToolError::Refused(..)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {

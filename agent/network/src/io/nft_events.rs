@@ -11,7 +11,7 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::core::rule_loss::RuleLossDetector;
+use crate::core::nft_events::RuleLossDetector;
 use crate::io::async_fd::register_readable;
 
 /// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.

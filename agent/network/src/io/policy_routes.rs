@@ -15,7 +15,7 @@ use crate::io::tool_error::ToolError;
 pub async fn run_batch(commands: &str) -> Result<(), ToolError> {
     let mut ip = Command::new("ip");
     ip.args(["-4", "-force", "-batch", "-"]);
-    match run_with_input("ip", "change the routes of passed connections", ip, commands).await {
+    match run_with_input("ip", "change the routes of forwarded connections", ip, commands).await {
         Err(ToolError::Refused(..)) => Ok(()),
         result => result,
     }

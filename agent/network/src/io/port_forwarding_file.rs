@@ -27,7 +27,7 @@ impl PortForwardingFile {
     /// # Errors
     /// When the file is damaged.
     pub fn load(&self) -> Result<Option<HostTable>, FileError> {
-        let operation = "read the table of passed ports";
+        let operation = "read the table of forwarded ports";
         match checksummed_file::read(&self.0) {
             Content::Missing => Ok(None),
             Content::Intact(bytes) => serde_json::from_slice(&bytes).on_file(operation, &self.0),
@@ -40,7 +40,7 @@ impl PortForwardingFile {
     /// # Errors
     /// When the file cannot be written. The old table then stays.
     pub fn save(&self, host: &HostTable) -> Result<(), FileError> {
-        let operation = "write the table of passed ports";
+        let operation = "write the table of forwarded ports";
         let bytes = serde_json::to_vec(host).on_file(operation, &self.0)?;
         let dir = self.0.parent().unwrap_or(Path::new("/"));
         let written = disk::create_dir_all(dir).and_then(|()| checksummed_file::write(&self.0, &bytes, true));
@@ -52,6 +52,6 @@ impl PortForwardingFile {
     /// # Errors
     /// When the file exists and cannot be removed.
     pub fn remove(&self) -> Result<(), FileError> {
-        disk::remove(&self.0).on_file("remove the table of passed ports", &self.0)
+        disk::remove(&self.0).on_file("remove the table of forwarded ports", &self.0)
     }
 }

@@ -1,5 +1,5 @@
 //! Sockets that reserve the published ports on this node. The sockets reveal whether another process has
-//! bound a published port, and `reconciler.rs` reports the conflict. The sockets also keep outgoing
+//! bound a published port, and the reconciler reports the conflict. The sockets also keep outgoing
 //! connections from using these ports as source ports. Otherwise the replies would go to the service.
 //!
 //! The sockets do not listen, and no packet reaches them. The uplink's eBPF program takes packets from
@@ -11,6 +11,7 @@
 //! to test that it is free.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -18,8 +19,7 @@ use skep_ebpf_loader::{GUARD_MARK, Protocol};
 use socket2::{Domain, Socket, Type};
 
 use crate::core::published_ports::Port;
-
-const DNS_PORT: u16 = 53;
+use crate::io::resolv_conf::DNS_PORT;
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl PortGuards {
         &mut self,
         ports: &BTreeSet<Port>,
         local_addresses: &[IpAddr],
-    ) -> BTreeMap<Port, std::io::Error> {
+    ) -> BTreeMap<Port, io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
         let mut open = self
@@ -87,7 +87,7 @@ impl PortGuards {
 /// Binds the port on the wildcard address. Port 53 is instead bound on each of `local_addresses`. The
 /// wildcard address would clash with Skep's DNS server on its link-local address, and often with a stub
 /// resolver on the loopback.
-fn bind_all(port: Port, local_addresses: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
+fn bind_all(port: Port, local_addresses: &[IpAddr]) -> io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);
     }
@@ -98,7 +98,7 @@ fn bind_all(port: Port, local_addresses: &[IpAddr]) -> std::io::Result<Vec<Socke
         .collect()
 }
 
-fn bind(port: Port, address: IpAddr) -> std::io::Result<Socket> {
+fn bind(port: Port, address: IpAddr) -> io::Result<Socket> {
     let kind = match port.protocol {
         Protocol::Tcp => Type::STREAM,
         Protocol::Udp => Type::DGRAM,

@@ -4,17 +4,17 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use skep_common::{FileContext, FileError, if_found};
+use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_model::DnsConfig;
 
 use crate::core::resolv_conf;
 
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
-const DNS_PORT: u16 = 53;
+pub(crate) const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads
 /// [`SYSTEMD_PATH`] instead, as Docker does.
-const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+pub(crate) const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The node's name servers, in order. Empty if there is no file.
@@ -60,12 +60,10 @@ pub fn daemon_json() -> Result<String, FileError> {
 }
 
 fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
-    Ok(skep_dns::core::resolv_conf::parse_nameservers(&read_or_empty(
-        path,
-    )?))
+    let text = read_or_empty(path)?;
+    Ok(skep_dns::core::resolv_conf::parse_nameservers(&text))
 }
 
 fn read_or_empty(path: &'static str) -> Result<String, FileError> {
-    let text = if_found(fs::read_to_string(path)).on_file("read", path)?;
-    Ok(text.unwrap_or_default())
+    default_if_not_found(fs::read_to_string(path)).on_file("read", path)
 }

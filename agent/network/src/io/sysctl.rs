@@ -7,6 +7,8 @@ use std::{fs, io};
 
 use skep_common::{FileContext, FileError};
 
+const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
+const IPV4_CONF_DIR: &str = "/proc/sys/net/ipv4/conf";
 const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
 /// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict
 /// entries at `gc_thresh2` (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
@@ -62,7 +64,7 @@ pub fn route_localnet(interface: &str, allow: bool) -> Result<(), FileError> {
 /// When the setting cannot be read.
 pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
     let read = |scope: &str| {
-        let path = Path::new("/proc/sys/net/ipv4/conf").join(scope).join("rp_filter");
+        let path = Path::new(IPV4_CONF_DIR).join(scope).join("rp_filter");
         let value = fs::read_to_string(&path).on_file("read", &path)?;
         Ok(value.trim().to_string())
     };
@@ -88,8 +90,7 @@ pub fn allow_asymmetric_routes(interface: &str) -> Result<(), FileError> {
 /// # Errors
 /// When the setting cannot be read.
 pub fn is_forwarding() -> Result<bool, FileError> {
-    let path = PathBuf::from("/proc/sys/net/ipv4/ip_forward");
-    let value = fs::read_to_string(&path).on_file("read", &path)?;
+    let value = fs::read_to_string(IP_FORWARD).on_file("read", IP_FORWARD)?;
     Ok(value.trim() == "1")
 }
 
@@ -99,7 +100,7 @@ pub fn is_forwarding() -> Result<bool, FileError> {
 /// # Errors
 /// When the setting cannot be written.
 pub fn enable_forwarding() -> Result<(), FileError> {
-    write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
+    write(PathBuf::from(IP_FORWARD), "1")
 }
 
 /// Whether br_netfilter is loaded, which passes bridged frames through the firewall.
@@ -193,10 +194,7 @@ fn raise_limits(dir: &Path) -> Result<(), FileError> {
 }
 
 fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), FileError> {
-    write(
-        Path::new("/proc/sys/net/ipv4/conf").join(interface).join(name),
-        value,
-    )
+    write(Path::new(IPV4_CONF_DIR).join(interface).join(name), value)
 }
 
 fn has_value(path: &Path, value: &str) -> bool {

@@ -32,13 +32,13 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
     #[error("create a TUN device: {0}")]
-    Tun(#[source] std::io::Error),
+    Tun(#[source] io::Error),
     #[error("start skep tunnel: {0}")]
-    Start(#[source] std::io::Error),
+    Start(#[source] io::Error),
     #[error("query skep tunnel: {0}")]
-    Control(#[source] std::io::Error),
+    Control(#[source] io::Error),
     #[error("the kernel's WireGuard: {0}")]
-    Kernel(#[source] std::io::Error),
+    Kernel(#[source] io::Error),
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -46,6 +46,7 @@ pub enum TunnelError {
 }
 
 /// The namespace, directory and node address that the WireGuard devices use.
+#[derive(Clone)]
 pub struct DeviceContext {
     pub namespace: Arc<Namespace>,
     /// The directory for the control sockets of `skep tunnel` processes.
@@ -55,6 +56,7 @@ pub struct DeviceContext {
 }
 
 pub struct Devices {
+    context: DeviceContext,
     /// The rtnetlink connection to the namespace of the WireGuard devices.
     inside: Links,
     backend: Backend,
@@ -93,6 +95,7 @@ impl Devices {
         };
         tracing::info!("encrypted networks have their WireGuard in {name}");
         Ok(Self {
+            context: context.clone(),
             inside: inside?,
             backend,
         })
@@ -114,42 +117,40 @@ impl Devices {
     ///
     /// # Errors
     /// When the device does not respond.
-    pub async fn get(
-        &mut self,
-        context: &DeviceContext,
-        slot: u32,
-    ) -> Result<Option<DeviceStatus>, TunnelError> {
+    pub async fn get(&mut self, slot: u32) -> Result<Option<DeviceStatus>, TunnelError> {
         match &mut self.backend {
-            Backend::Kernel { .. } => match context.namespace.run(|| kernel::get(&device_name(slot)))? {
+            Backend::Kernel { .. } => match self.context.namespace.run(|| kernel::get(&device_name(slot)))? {
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
                 status => status.map(Some).map_err(TunnelError::Kernel),
             },
-            Backend::Userspace {
-                last_response: responded_at,
-                ..
-            } => match control_socket::get(&socket_path(&context.run_dir, slot)).await {
-                Ok(status) => {
-                    *responded_at = Instant::now();
-                    Ok(Some(status))
+            Backend::Userspace { last_response, .. } => {
+                match control_socket::get(&socket_path(&self.context.run_dir, slot)).await {
+                    Ok(status) => {
+                        *last_response = Instant::now();
+                        Ok(Some(status))
+                    }
+                    Err(error) if is_gone(&error) || last_response.elapsed() > UNRESPONSIVE_TIMEOUT => {
+                        Ok(None)
+                    }
+                    Err(error) => Err(TunnelError::Control(error)),
                 }
-                Err(error) if is_gone(&error) || responded_at.elapsed() > UNRESPONSIVE_TIMEOUT => Ok(None),
-                Err(error) => Err(TunnelError::Control(error)),
-            },
+            }
         }
     }
 
     /// # Errors
     /// When the device cannot be reached, or refuses the change.
-    pub async fn set(&self, context: &DeviceContext, slot: u32, change: &Change) -> Result<(), TunnelError> {
+    pub async fn set(&self, slot: u32, change: &Change) -> Result<(), TunnelError> {
         match &self.backend {
             Backend::Kernel { .. } => {
-                let result = context
+                let result = self
+                    .context
                     .namespace
                     .run(|| kernel::set(&device_name(slot), change))?;
                 result.map_err(TunnelError::Kernel)
             }
             Backend::Userspace { .. } => {
-                let result = control_socket::set(&socket_path(&context.run_dir, slot), change).await;
+                let result = control_socket::set(&socket_path(&self.context.run_dir, slot), change).await;
                 result.map_err(TunnelError::Control)
             }
         }
@@ -159,26 +160,23 @@ impl Devices {
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not start.
-    pub async fn create(&mut self, context: &DeviceContext, slot: u32) -> Result<DeviceStatus, TunnelError> {
-        stop_process(&context.run_dir, slot).await?;
+    pub async fn create(&mut self, slot: u32) -> Result<DeviceStatus, TunnelError> {
+        stop_process(&self.context.run_dir, slot).await?;
         let deadline = Instant::now() + START_TIMEOUT;
         match &mut self.backend {
             Backend::Kernel { node } => {
                 while let Err(error) = node
-                    .create_wireguard(&device_name(slot), &context.namespace)
+                    .create_wireguard(&device_name(slot), &self.context.namespace)
                     .await
                 {
                     wait_for_name(error, LinkError::is_name_in_use, deadline).await?;
                 }
-                let status = context.namespace.run(|| kernel::get(&device_name(slot)))?;
+                let status = self.context.namespace.run(|| kernel::get(&device_name(slot)))?;
                 status.map_err(TunnelError::Kernel)
             }
-            Backend::Userspace {
-                last_response: responded_at,
-                died,
-            } => {
-                let status = start_process(context, slot, deadline, died.clone()).await?;
-                *responded_at = Instant::now();
+            Backend::Userspace { last_response, died } => {
+                let status = start_process(&self.context, slot, deadline, died.clone()).await?;
+                *last_response = Instant::now();
                 Ok(status)
             }
         }
@@ -188,10 +186,10 @@ impl Devices {
     ///
     /// # Errors
     /// When the device cannot be removed.
-    pub async fn remove(&self, context: &DeviceContext, slot: u32) -> Result<(), TunnelError> {
+    pub async fn remove(&self, slot: u32) -> Result<(), TunnelError> {
         match &self.backend {
             Backend::Kernel { .. } => Ok(self.inside.remove(&device_name(slot)).await?),
-            Backend::Userspace { .. } => stop_process(&context.run_dir, slot).await,
+            Backend::Userspace { .. } => stop_process(&self.context.run_dir, slot).await,
         }
     }
 }
@@ -253,7 +251,7 @@ async fn start_process(
     }
 }
 
-/// Whether the error says that nobody listens on the socket.
+/// Whether the error says that no process listens on the socket.
 fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use crate::key::{Bytes, PrivateKey};
 
 /// The keepalive interval for idle peers, in seconds. Keepalives hold firewall state open. They also trigger
-/// the handshake that shows that a peer has learned a new key.
+/// a handshake after a key change, which proves that the peer has the new key.
 pub const KEEPALIVE_SECS: u16 = 25;
 
 /// The configuration of a WireGuard device.

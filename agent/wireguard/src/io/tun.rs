@@ -1,7 +1,6 @@
 //! Creates, reads and writes a TUN device. A user-space WireGuard device exchanges packets with the kernel
 //! through this TUN device.
 
-use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -60,7 +59,7 @@ impl Tun {
     pub fn new(device: OwnedFd) -> io::Result<Self> {
         let flags = OFlag::from_bits_retain(fcntl(&device, FcntlArg::F_GETFL)?);
         fcntl(&device, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
-        // SAFETY: the descriptor is owned, and nobody else closes it.
+        // SAFETY: the descriptor is owned, so no other code closes it.
         let device = unsafe { AsyncFd::register(device) }?;
         Ok(Self {
             device: Arc::new(device),

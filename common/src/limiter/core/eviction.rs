@@ -2,8 +2,8 @@
 //! full.
 //!
 //! A new entry is always admitted first. The table then finds the network with the most entries, and the
-//! client with the most entries in that network. That client's oldest entry is evicted. So idle connections
-//! lock nobody out, and a flood evicts its own connections first.
+//! client with the most entries in that network. That client's oldest entry is evicted. Idle connections
+//! therefore cannot block other clients, and a flood evicts its own connections first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl<T> Table<T> {
         self.limits = limits;
     }
 
-    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted to make room. If the
+    /// Inserts an entry. Returns its id, and the handle of the evicted entry if a limit was exceeded. If the
     /// new entry is rejected, returns `handle` itself. `now` is the time since any fixed instant.
     pub fn insert(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
         self.last_id += 1;
@@ -91,10 +91,8 @@ impl<T> Table<T> {
             .filter(|(_, entry)| !entry.is_pinned && (!is_over_share || entry.source == newcomer))
             .min_by_key(|(id, entry)| (Reverse(load(entry.source)), entry.since, **id))?;
         let is_old = now.saturating_sub(entry.since) >= self.limits.grace;
-        Some(match is_old || load(entry.source) > load(newcomer) {
-            true => *id,
-            false => self.last_id,
-        })
+        let may_evict = is_old || load(entry.source) > load(newcomer);
+        Some(if may_evict { *id } else { self.last_id })
     }
 
     /// Marks the entry as just used, which resets its age.

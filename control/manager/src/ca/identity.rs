@@ -81,8 +81,8 @@ impl Identity {
 
     /// The node id of the identity in a directory. Works even while the key is locked.
     pub fn stored_node_id(directory: &Path) -> Result<Option<NodeId>, IdentityError> {
-        let names = Identity::stored_claims(directory)?;
-        Ok(names.map(|names| names.subject.node_id))
+        let claims = Identity::stored_claims(directory)?;
+        Ok(claims.map(|claims| claims.subject.node_id))
     }
 
     /// The fields of the certificate in a directory. Works even while the key is locked.

@@ -25,12 +25,11 @@ pub fn token_digest(text: &str) -> Vec<u8> {
 pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<TokenGrant> {
     let manager = token::constant_time_eq(presented, &cluster.manager_token);
     let worker = token::constant_time_eq(presented, &cluster.worker_token);
-    let permanent = |role| TokenGrant {
-        role,
-        join_token: JoinTokenId::new(),
-    };
     if manager || worker {
-        return Some(permanent(if manager { Role::Manager } else { Role::Worker }));
+        return Some(TokenGrant {
+            role: if manager { Role::Manager } else { Role::Worker },
+            join_token: JoinTokenId::new(),
+        });
     }
     let digest = token_digest(presented);
     let mut tokens = cluster.join_tokens.iter();

@@ -45,7 +45,7 @@ fn target() -> Target {
         inputs_per_seed: 20,
         seeds: 8,
         memory: 32 << 20,
-        reaches: &["heard", "joined", "signed", "proposed"],
+        reaches: &["applied", "joined", "signed", "proposed"],
         start,
     }
 }
@@ -169,7 +169,7 @@ fn from_worker(world: &mut World, change: Change) {
     };
     let before = others(&world.state);
     if world.apply(change).rejection.is_none() {
-        reach("heard");
+        reach("applied");
     }
     assert!(
         others(&world.state) == before,

@@ -47,6 +47,7 @@ fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Has
         .map(|(index, _)| *index)
 }
 
+/// Collects the managers' state hashes on the leader, and compares them.
 pub struct Audit {
     proposer: Arc<Proposer>,
     members: Arc<Members>,
@@ -79,12 +80,12 @@ impl Audit {
         tracing::error!(
             raft_id,
             index,
-            "the state of a manager differs from that of the others: it is no voter any more"
+            "the state of a manager differs from that of the others: removing it from the voters"
         );
         let members = self.members.clone();
         tokio::spawn(async move {
             if let Err(error) = members.remove_member(raft_id).await {
-                tracing::warn!(raft_id, error = %chain(&error), "take a manager out of the votes");
+                tracing::warn!(raft_id, error = %chain(&error), "cannot remove a manager from the voters");
             }
         });
         Some(index)
@@ -95,10 +96,8 @@ impl Audit {
         let mut reported = self.reported.lock();
         reported.retain(|id, _| voters.contains(id));
         reported.insert(raft_id, by_index(hashes));
-        reported.insert(
-            self.proposer.group().raft_id(),
-            by_index(self.proposer.group().hashes()),
-        );
+        let group = self.proposer.group();
+        reported.insert(group.raft_id(), by_index(group.hashes()));
         differs_at(raft_id, &voters, &reported)
     }
 }

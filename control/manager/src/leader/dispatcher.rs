@@ -226,33 +226,34 @@ impl Dispatcher {
     pub async fn handle_message(&self, node_id: &NodeId, id: u64, message: AgentMessage) {
         let ended = {
             let mut inner = self.inner.lock();
-            let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
+            let Some(session) = inner.session_mut(node_id, id) else {
                 return;
             };
             let ended = session.ended.clone();
-            if let AgentMessage::Applied(index) = &message
-                && session.progress.acknowledge(*index)
-            {
-                self.wake.notify_one();
-            }
-            if let AgentMessage::Status(status) = &message {
-                session.status.clone_from(status);
-            }
-            // As in Swarm, only heartbeats prove that a node is alive. If reports counted too, a node that
-            // dies right after a report would be detected up to one period later.
-            if let AgentMessage::Heartbeat(heartbeat) = &message {
-                inner.last_heartbeats.insert(node_id.clone(), Instant::now());
-                let offset = heartbeat.now.saturating_sub(self.clock.now());
-                inner.clock_offsets.insert(node_id.clone(), offset);
+            match &message {
+                AgentMessage::Applied(index) => {
+                    if session.progress.acknowledge(*index) {
+                        self.wake.notify_one();
+                    }
+                }
+                AgentMessage::Status(status) => session.status.clone_from(status),
+                // As in Swarm, only heartbeats prove that a node is alive. If reports counted too, a node
+                // that dies right after a report would be detected up to one period later.
+                AgentMessage::Heartbeat(heartbeat) => {
+                    inner.last_heartbeats.insert(node_id.clone(), Instant::now());
+                    let offset = heartbeat.now.saturating_sub(self.clock.now());
+                    inner.clock_offsets.insert(node_id.clone(), offset);
+                }
+                AgentMessage::Report(_) => {}
             }
             ended
         };
         let event = match message {
             AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => return,
             AgentMessage::Report(Report { mut reports }) => {
-                reports
-                    .iter_mut()
-                    .for_each(|report| size_limits::truncate_status(&mut report.status));
+                for report in &mut reports {
+                    size_limits::truncate_status(&mut report.status);
+                }
                 NodeEvent::Tasks {
                     node_id: node_id.clone(),
                     session: id,
@@ -286,10 +287,7 @@ impl Dispatcher {
     /// heartbeats do.
     pub fn close(&self, node_id: &NodeId, id: u64) {
         let mut inner = self.inner.lock();
-        if inner
-            .sessions
-            .get(node_id)
-            .is_some_and(|session| session.id == id)
+        if inner.session_mut(node_id, id).is_some()
             && let Some(session) = inner.sessions.remove(node_id)
         {
             session.finish();
@@ -309,11 +307,8 @@ impl Dispatcher {
     /// Forwards another manager's request to a node, if this manager leads.
     pub async fn forward_request(&self, node_id: &NodeId, request: ManagerMessage) -> ForwardResponse {
         let is_leader = self.leader_since().is_some();
-        let is_sent = is_leader && self.send_request(node_id, request).await;
-        ForwardResponse {
-            is_leader,
-            delivered: is_sent,
-        }
+        let delivered = is_leader && self.send_request(node_id, request).await;
+        ForwardResponse { is_leader, delivered }
     }
 
     /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session
@@ -388,6 +383,11 @@ impl Dispatcher {
 }
 
 impl Inner {
+    /// Returns the node's session, unless it has ended or was replaced by a session with another id.
+    fn session_mut(&mut self, node_id: &NodeId, id: u64) -> Option<&mut Session> {
+        self.sessions.get_mut(node_id).filter(|session| session.id == id)
+    }
+
     /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader
     /// change.
     fn set_heartbeat_period(&mut self, period: Duration) {

@@ -38,7 +38,7 @@ async fn remove_stale_members(members: &Members, state: &ClusterState, listed: V
     }
     for raft_id in listed {
         if !managers().any(|node| node.raft_id == raft_id && !node.has_left) {
-            tracing::info!(raft_id, "taking a member out whose node is gone");
+            tracing::info!(raft_id, "removing a Raft member whose node is gone");
             log_failure(members.remove_member(raft_id).await);
         }
     }

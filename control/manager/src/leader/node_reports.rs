@@ -46,7 +46,7 @@ pub async fn propose(
         join_all(
             batches
                 .into_iter()
-                .map(|(node_id, batches)| propose_one(&*log, &dispatcher, node_id, batches)),
+                .map(|(node_id, batch)| propose_one(&*log, &dispatcher, node_id, batch)),
         )
         .await;
     }

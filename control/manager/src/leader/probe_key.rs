@@ -24,11 +24,9 @@ pub async fn rotate(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut warn_at = Instant::now() + WARN_INTERVAL;
     loop {
         let current = state.borrow_and_update().clone();
-        let change = current
-            .cluster
-            .as_ref()
-            .and_then(|c| c.probe_key_rotation.as_ref());
-        if change.is_none() && !current.cluster.as_ref().is_some_and(|c| c.is_probe_key_exposed) {
+        let cluster = current.cluster.as_ref();
+        let rotation = cluster.and_then(|cluster| cluster.probe_key_rotation.as_ref());
+        if rotation.is_none() && !cluster.is_some_and(|cluster| cluster.is_probe_key_exposed) {
             if state.changed().await.is_err() {
                 return;
             }
@@ -40,8 +38,8 @@ pub async fn rotate(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             warn_at = Instant::now() + WARN_INTERVAL;
         } else if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
-            let nodes: Vec<&NodeId> =
-                lagging_nodes(&current, &applied_indexes, change.map_or(0, |c| c.since)).collect();
+            let since = rotation.map_or(0, |rotation| rotation.since);
+            let nodes: Vec<&NodeId> = lagging_nodes(&current, &applied_indexes, since).collect();
             tracing::warn!(
                 ?nodes,
                 "the old probe key is still valid: these nodes are not down and have not taken the new one"

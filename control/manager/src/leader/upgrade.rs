@@ -26,7 +26,7 @@ pub async fn finish(log: Arc<impl Log>) {
                     level,
                     "every node has known this level for a week: it is the swarm's now"
                 ),
-                Err(error) => tracing::warn!(error = %chain(&error), "take the next level"),
+                Err(error) => tracing::warn!(error = %chain(&error), "cannot raise the feature level"),
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

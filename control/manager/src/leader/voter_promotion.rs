@@ -235,7 +235,7 @@ impl Joins {
     async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
         tracing::warn!(
             node_id = node.id.as_str(),
-            "a manager could not join: taking it out again"
+            "a manager could not join: undoing its join"
         );
         let _guard = self.members.lock_changes().await;
         self.members.remove_learner(node.raft_id).await?;

@@ -190,17 +190,10 @@ async fn pre_vote(group: &Group, membership: &Membership) -> bool {
 async fn collect_pre_votes(group: &Group, membership: &Membership) -> bool {
     let own_last = group.last_log_id();
     let voters = membership.get_joint_config();
-    let others: BTreeSet<u64> = voters
+    let others = other_voters(membership, group.raft_id());
+    let requests = others
         .iter()
-        .flatten()
-        .copied()
-        .filter(|id| *id != group.raft_id())
-        .collect();
-    let requests = others.into_iter().filter_map(|id| {
-        membership
-            .get_node(&id)
-            .map(|member| request_pre_vote(group, id, member, own_last))
-    });
+        .map(|(id, member)| request_pre_vote(group, *id, member, own_last));
     let mut requests: FuturesUnordered<_> = requests.collect();
     let mut results = Vec::new();
     // Stop waiting as soon as a quorum agrees, because a dead leader never responds.

@@ -10,6 +10,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Config, ConfigError, SnapshotPolicy};
 use parking_lot::Mutex;
 use skep_common::chain;
+use skep_common::watch_channel::publish;
 use skep_model::NodeId;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use super::halt::Halt;
 use super::heartbeat_rounds::{is_quorum, keeps_quorum};
 use super::leader_lease::LeaderLease;
-use super::log_progress::History;
+use super::log_history::History;
 use super::network::Peers;
 use super::store::{GroupError, StoreOptions};
 use super::timing::{CORE_LEASE, EMPTY_APPEND_INTERVAL, KEEP_ENTRIES, LEASE};
@@ -119,7 +120,7 @@ impl Group {
     /// Ends the Raft core, if it still runs.
     pub async fn shut_down(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(error = %chain(&error), "the Raft core did not end well");
+            tracing::warn!(error = %chain(&error), "the Raft core did not shut down cleanly");
         }
     }
 
@@ -259,6 +260,11 @@ impl Group {
             .clone()
     }
 
+    /// Whether the group has voters other than this member.
+    pub fn has_peers(&self) -> bool {
+        self.membership().voter_ids().any(|id| id != self.raft_id)
+    }
+
     /// The Raft ids of the members that respond to this leader, including its own.
     pub fn reachable_members(&self) -> BTreeSet<u64> {
         self.peers
@@ -335,11 +341,7 @@ impl Group {
             if current.is_some() {
                 *self.leader_seen_at.lock() = Instant::now();
             }
-            self.leader.send_if_modified(|leader| {
-                let changed = *leader != current;
-                *leader = current;
-                changed
-            });
+            publish(&self.leader, current);
             if let Ok(Err(_)) = tokio::time::timeout(EMPTY_APPEND_INTERVAL, metrics.changed()).await {
                 self.leader.send_replace(None);
                 return;
@@ -363,7 +365,7 @@ fn config() -> Result<Config, Box<ConfigError>> {
         election_timeout_min: millis(CORE_LEASE) - 1,
         election_timeout_max: millis(CORE_LEASE),
         max_payload_entries: 256,
-        // [`super::snapshots`] triggers snapshots, because the interval is a swarm setting that may change.
+        // `snapshot_trigger.rs` triggers snapshots, because the interval is a swarm setting that may change.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_ENTRIES,
         enable_elect: false,

@@ -141,23 +141,18 @@ impl Heartbeats {
                     to: raft_id,
                 };
                 // Send concurrently, so that an unreachable member does not delay the others.
-                tokio::spawn(self.clone().send_heartbeat(request, round, raft_id, member));
+                tokio::spawn(self.clone().send_heartbeat(request, round, member));
             }
         }
         round
     }
 
     /// Sends one heartbeat. Errors are ignored: [`Group::is_leader`] detects when too few members respond.
-    async fn send_heartbeat(
-        self: Arc<Self>,
-        request: HeartbeatRequest,
-        round: Round,
-        raft_id: u64,
-        member: Member,
-    ) {
+    async fn send_heartbeat(self: Arc<Self>, request: HeartbeatRequest, round: Round, member: Member) {
         let Ok(mut client) = self.group.peers().heartbeat(&member) else {
             return;
         };
+        let raft_id = request.to;
         let sent = Instant::now();
         if let Ok(reply) = call_with_timeout(LEASE, request, |request| client.heartbeat(request)).await {
             self.group.peers().record_response(raft_id);

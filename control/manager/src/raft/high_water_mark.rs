@@ -7,12 +7,12 @@
 //! (`rollback_detection.rs`).
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::CommittedLeaderId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skep_common::{chain, disk};
-use tokio::sync::watch;
 
 use super::types::{LogId, Vote};
 use crate::ca::identity::{IdentityError, write_private};
@@ -103,14 +103,16 @@ impl Rollback {
     }
 }
 
+/// The newest entry that this manager knows to be committed, in memory and in [`FILE`].
 pub struct HighWaterMark {
     path: PathBuf,
     raft_id: u64,
     committed: Mutex<CommitPoint>,
     written: Mutex<Option<MarkRecord>>,
     /// Whether the other managers have been queried since startup. Until then, this manager grants no votes.
-    peers_queried: watch::Sender<bool>,
-    rollback: watch::Sender<Option<Rollback>>,
+    peers_queried: AtomicBool,
+    /// The first rollback that was detected since startup.
+    rollback: Mutex<Option<Rollback>>,
 }
 
 impl HighWaterMark {
@@ -144,8 +146,8 @@ impl HighWaterMark {
             raft_id,
             committed: Mutex::new(committed),
             written: Mutex::new(written),
-            peers_queried: watch::Sender::new(false),
-            rollback: watch::Sender::new(None),
+            peers_queried: AtomicBool::new(false),
+            rollback: Mutex::new(None),
         }
     }
 
@@ -182,19 +184,19 @@ impl HighWaterMark {
 
     /// Whether a candidate whose log ends at `last` may become leader, as far as this manager knows.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
-        *self.peers_queried.borrow() && self.committed().is_covered_by(last)
+        self.peers_queried() && self.committed().is_covered_by(last)
     }
 
     pub fn peers_queried(&self) -> bool {
-        *self.peers_queried.borrow()
+        self.peers_queried.load(Ordering::SeqCst)
     }
 
     pub fn set_peers_queried(&self) {
-        self.peers_queried.send_replace(true);
+        self.peers_queried.store(true, Ordering::SeqCst);
     }
 
-    pub fn rollback(&self) -> watch::Receiver<Option<Rollback>> {
-        self.rollback.subscribe()
+    pub fn rollback(&self) -> Option<Rollback> {
+        *self.rollback.lock()
     }
 
     /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if
@@ -205,11 +207,10 @@ impl HighWaterMark {
             acked_index: acked.index,
             stored_index: stored.map_or(0, |last| last.index),
         };
-        self.rollback.send_if_modified(|current| {
-            let is_new = current.is_none();
-            current.get_or_insert(rollback);
-            is_new
-        })
+        let mut recorded = self.rollback.lock();
+        let is_new = recorded.is_none();
+        recorded.get_or_insert(rollback);
+        is_new
     }
 
     /// Persists the high-water mark and `vote`. `entry` is the newest committed entry that this manager has
@@ -331,7 +332,7 @@ mod tests {
             "it was noted"
         );
         assert!(!mark.may_lead(id(9, 11)) && mark.may_lead(id(9, 12)));
-        let recorded = mark.rollback().borrow().unwrap();
+        let recorded = mark.rollback().unwrap();
         assert_eq!(
             recorded,
             Rollback {

@@ -29,7 +29,7 @@ struct LeaseState {
     min_term: u64,
     /// Whether this member has begun a campaign whose term is not known yet.
     is_campaigning: bool,
-    /// This member is running a pre-vote.
+    /// Whether this member is running a pre-vote.
     is_pre_voting: bool,
     /// Whether this member has let another candidate go first since the last leader contact.
     has_deferred: bool,

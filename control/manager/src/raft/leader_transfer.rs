@@ -56,8 +56,7 @@ impl LeaderTransfer {
     /// Transfers leadership. Returns true once another member is the leader. Returns false if this member is
     /// not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
-        let has_peers = group.membership().voter_ids().any(|id| id != group.raft_id());
-        if !has_peers || !group.is_leader() {
+        if !group.has_peers() || !group.is_leader() {
             return false;
         }
         let Ok(_no_writes) = timeout(STEP_TIMEOUT, self.writing.write()).await else {
@@ -71,7 +70,11 @@ impl LeaderTransfer {
         self.yielded_term.store(group.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
         let is_done = request_take_over(group, raft_id, &successor).await;
-        tracing::info!(to = successor.node_id.as_str(), is_done, "handed the lead over");
+        tracing::info!(
+            to = successor.node_id.as_str(),
+            is_done,
+            "leadership transfer ended"
+        );
         is_done
     }
 

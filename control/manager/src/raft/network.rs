@@ -3,7 +3,6 @@
 //! `handlers.rs` is the receiving side.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use prost::Message;
 use skep_common::chain;
-use skep_model::Code;
 use skep_model::*;
 use skep_orchestrator::errors::refuse;
 use skep_orchestrator::{check, feature_level};
@@ -230,7 +229,7 @@ impl Proposer {
     /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled
     /// back.
     pub fn notice(&self) -> Option<String> {
-        let rollback = *self.group.history().high_water_mark.rollback().borrow();
+        let rollback = self.group.history().high_water_mark.rollback();
         let rollback = rollback.map(|rollback| rollback.message(self.group.history().last()));
         self.missing_changes().or(rollback)
     }

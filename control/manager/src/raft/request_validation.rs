@@ -28,7 +28,9 @@ use crate::rpc::wire::AppendRequest;
 const MAX_LISTED_CHANGES: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A Raft id that no member has, so a vote for it elects nobody.
-const NOBODY: u64 = 0;
+const UNUSED_RAFT_ID: u64 = 0;
+/// The max number of terms that [`skip_terms`] skips before a member's first campaign.
+const MAX_TERM_SKIP: u64 = 1 << 16;
 
 /// How to handle an append that is not rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +53,6 @@ fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<A
         None => Ok(Admission::Pass),
     }
 }
-
-/// The max number of terms that [`skip_terms`] skips before a member's first campaign.
-const MAX_TERM_SKIP: u64 = 1 << 16;
 
 pub fn stopped_status(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
@@ -166,12 +165,11 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
 /// Makes this member follow only leaders of `term` or later. The next leader probes this member's log again,
 /// and does not rely on this member's earlier confirmations.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
-    let vote = Vote::new(term, NOBODY);
+    let vote = Vote::new(term, UNUSED_RAFT_ID);
     // Claim a log id newer than any real one, so that this member's Raft core grants the vote.
     let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
     loop {
-        let reply = group.raft().vote(VoteRequest::new(vote, Some(last))).await;
-        let reply = match reply {
+        let reply = match group.raft().vote(VoteRequest::new(vote, Some(last))).await {
             Ok(reply) => reply,
             Err(RaftError::Fatal(fatal)) => return Err(fatal),
             Err(RaftError::APIError(never)) => match never {},

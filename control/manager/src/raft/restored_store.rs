@@ -1,7 +1,6 @@
 //! Writes the Raft store for a restored backup. The store starts with the given state and one member.
 //! `run/restore.rs` has the other steps of a restore.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,11 +37,9 @@ pub async fn seed(
         node_id: identity.node_id.clone(),
         address: address.to_string(),
     };
-    let members = BTreeMap::from([(raft_id, member)]);
-    let membership = Membership::new(vec![BTreeSet::from([raft_id])], members);
     let meta = SnapshotMeta {
         last_log_id: Some(last),
-        last_membership: StoredMembership::new(Some(last), membership),
+        last_membership: StoredMembership::new(Some(last), single_voter(raft_id, member)),
         snapshot_id: format!("{FIRST_TERM}-{}-restored", last.index),
     };
     let directory = directory.to_path_buf();

@@ -2,7 +2,6 @@
 //! and from nodes. Decides how long the manager waits for responses before it votes, and when it halts with
 //! "its disk was rolled back". Also records the newest committed entry for the next start.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +16,9 @@ use super::state_hash::{hash_states, report_hashes};
 use super::types::*;
 use crate::ca::commit_proof;
 
-/// How long to keep querying an unresponsive member before this manager votes anyway. During this time, nodes
-/// also report the latest index that they have seen, because they look for a manager at least every two
-/// seconds.
+/// How long to keep querying an unresponsive member before this manager votes anyway. Nodes without a session
+/// retry at least every two seconds, so within this time they also report the latest index that they have
+/// seen.
 const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -48,12 +47,7 @@ async fn query_peers(group: Arc<Group>) {
         return;
     };
     let deadline = Instant::now() + PEER_WAIT_TIMEOUT;
-    let local_id = group.raft_id();
-    let mut pending: BTreeMap<u64, Member> = membership
-        .voter_ids()
-        .filter(|id| *id != local_id)
-        .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
-        .collect();
+    let mut pending = other_voters(&membership, group.raft_id());
     while !pending.is_empty() && Instant::now() < deadline {
         let queries = pending.iter().map(|(id, member)| query_peer(&group, *id, member));
         for id in join_all(queries).await.into_iter().flatten() {
@@ -80,10 +74,8 @@ async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64>
 /// Returns the address of another reachable member that has a leader with a quorum, or is that leader. Also
 /// works after this manager has stopped.
 pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
-    let membership = group.membership();
-    let others = membership.voter_ids().filter(|id| *id != group.raft_id());
-    let members: Vec<Member> = others
-        .filter_map(|id| membership.get_node(&id).cloned())
+    let members: Vec<Member> = other_voters(&group.membership(), group.raft_id())
+        .into_values()
         .collect();
     let queries = members.iter().map(async |member| {
         let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;

@@ -2,7 +2,6 @@
 //! openraft cancels every call after one heartbeat interval and resends the data, even if the call is large
 //! or the receiver is busy. `network.rs` sets the real timeouts.
 
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};

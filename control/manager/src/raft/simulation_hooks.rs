@@ -68,7 +68,7 @@ impl Inspector {
             voters: members.voter_ids().collect(),
             learners: members.membership().learner_ids().collect(),
             state: group.state().borrow().clone(),
-            is_rolled_back: group.history().high_water_mark.rollback().borrow().is_some(),
+            is_rolled_back: group.history().high_water_mark.rollback().is_some(),
             halted: group.halted().borrow().clone(),
         })
     }

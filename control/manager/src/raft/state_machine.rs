@@ -1,6 +1,6 @@
 //! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager
-//! if the swarm needs a newer version of Skep ("install a newer version on this node"). `snapshots.rs`
-//! decides when to take a snapshot.
+//! if the swarm needs a newer version of Skep ("install a newer version on this node").
+//! `snapshot_trigger.rs` decides when to take a snapshot.
 //!
 //! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file,
 //! replaced atomically.
@@ -79,9 +79,9 @@ pub struct StateMachine {
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
     lineage: watch::Sender<Lineage>,
-    /// Publishes each state for which a hash is due (`state_hash.rs`). The next field, `time`, is the
-    /// timestamp of the last command.
+    /// Publishes each state for which a hash is due (`state_hash.rs`).
     due: watch::Sender<Arc<ClusterState>>,
+    /// The timestamp of the last command.
     time: Timestamp,
     file: SnapshotFile,
     /// The newest feature level that this manager supports.
@@ -106,12 +106,12 @@ impl StateMachine {
             writing: Arc::default(),
         };
         let mut machine = StateMachine {
-            state: Arc::new(ClusterState::default()),
+            state: Arc::default(),
             applied: Lineage::default(),
             membership: StoredMembership::default(),
-            published: watch::channel(Arc::new(ClusterState::default())).0,
-            lineage: watch::Sender::new(Lineage::default()),
-            due: watch::Sender::new(Arc::new(ClusterState::default())),
+            published: watch::Sender::default(),
+            lineage: watch::Sender::default(),
+            due: watch::Sender::default(),
             time: 0,
             file,
             newest_level,

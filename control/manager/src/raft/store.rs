@@ -120,24 +120,21 @@ impl StoreOptions {
         };
         let opened = tokio::task::spawn_blocking(opening).await;
         let opened = opened.map_err(GroupError::Task).flatten();
-        opened.map_err(|error| classify_error(&store_dir, error))
+        opened.map_err(|error| {
+            if !is_corruption(&error) {
+                return error;
+            }
+            GroupError::Damaged {
+                path: store_dir,
+                source: Box::new(error),
+            }
+        })
     }
 }
 
 type OpenedStore = (LogStore, StateMachine, HighWaterMark, LeaderLease);
 
-/// Wraps `error` in [`GroupError::Damaged`] if it means that the store in `directory` is damaged.
-fn classify_error(directory: &Path, error: GroupError) -> GroupError {
-    if is_corruption(&error) {
-        GroupError::Damaged {
-            path: directory.to_path_buf(),
-            source: Box::new(error),
-        }
-    } else {
-        error
-    }
-}
-
+/// Whether `error` means that the store is damaged.
 fn is_corruption(error: &GroupError) -> bool {
     match error {
         GroupError::Seal(error)

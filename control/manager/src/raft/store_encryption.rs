@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use prost::Message;
 use skep_cipher::Cipher;
-use skep_common::disk;
+use skep_common::{disk, if_found};
 use skep_model::NodeId;
 use zeroize::Zeroizing;
 
@@ -277,18 +277,16 @@ fn write_keys(path: &Path, file: &KeyFile) -> Result<(), SealError> {
 }
 
 fn read_keys(path: &Path) -> Result<Option<KeyFile>, SealError> {
-    match disk::read(path) {
-        Ok(bytes) => {
-            let bytes = Zeroizing::new(bytes);
-            let file = KeyFile::decode(bytes.as_slice()).map_err(|_| malformed(path))?;
-            Ok(Some(file))
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(SealError::ReadKeys {
-            path: path.to_path_buf(),
-            source,
-        }),
-    }
+    let bytes = if_found(disk::read(path)).map_err(|source| SealError::ReadKeys {
+        path: path.to_path_buf(),
+        source,
+    })?;
+    let Some(bytes) = bytes.map(Zeroizing::new) else {
+        return Ok(None);
+    };
+    KeyFile::decode(bytes.as_slice())
+        .map(Some)
+        .map_err(|_| malformed(path))
 }
 
 fn malformed(path: &Path) -> SealError {

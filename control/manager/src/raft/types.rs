@@ -1,6 +1,7 @@
 //! openraft's type parameters: a command, its response, and a member of the Raft group. `record.rs` encodes
 //! them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
 
 use openraft::{Entry, EntryPayload};
@@ -49,6 +50,23 @@ pub fn entry_bytes(entry: &LogEntry) -> u64 {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
+}
+
+/// Returns a membership in which `member` is the only voter.
+pub fn single_voter(raft_id: u64, member: Member) -> Membership {
+    Membership::new(
+        vec![BTreeSet::from([raft_id])],
+        BTreeMap::from([(raft_id, member)]),
+    )
+}
+
+/// Returns all voters except `local_id`, by Raft id. During a membership change, both voter sets count.
+pub fn other_voters(membership: &Membership, local_id: u64) -> BTreeMap<u64, Member> {
+    membership
+        .voter_ids()
+        .filter(|id| *id != local_id)
+        .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
+        .collect()
 }
 
 pub type Raft = openraft::Raft<TypeConfig>;

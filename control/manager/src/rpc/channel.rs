@@ -4,11 +4,11 @@
 //!
 //! Channels connect on demand, present this node's certificate, and accept only the expected manager.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use rand::seq::SliceRandom;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use skep_model::{CertClaims, Managers, Roster};
@@ -80,6 +80,16 @@ pub struct Credentials {
     pub clock: Clock,
 }
 
+impl Credentials {
+    /// Returns the managers' addresses in random order, so that the nodes spread their calls.
+    pub(super) fn shuffled_managers(&self) -> Vec<String> {
+        let mut addresses = self.managers.borrow().addresses.clone();
+        addresses.shuffle(&mut rand::rng());
+        addresses
+    }
+}
+
+/// How a caller verifies the manager that it dials.
 #[derive(Clone)]
 pub enum Trust {
     Member(Credentials),

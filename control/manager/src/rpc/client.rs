@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_model::MAX_MESSAGE_SIZE;
 use skep_model::*;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,7 +24,7 @@ use super::secret_contents::ContentCache;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
     AgentMessage, LogRequest, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus, NodeToManager,
-    Report, TunnelRequest,
+    Report, TunnelRequest, Welcome,
 };
 use crate::clock::Clock;
 use leader_check::{LeaderLookup as _, RpcLeaderLookup, until_replaced};
@@ -34,6 +33,7 @@ pub use node_client::{ClientError, NodeClient};
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
+const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(100);
 /// Capacity of the queue of messages to the manager. The sender waits when it is full.
 const SEND_QUEUE_SIZE: usize = 64;
 /// Max redirects to follow in one pass over the managers. After that, the client continues with the next
@@ -212,8 +212,8 @@ impl SessionClient {
                     // If the node's status changed while the session was opening, send the new status. A send
                     // error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
-                        let hello = wrap_message(AgentMessage::Status(self.status.clone()));
-                        session.outgoing.send(hello).await.unwrap_or_default();
+                        let status = wrap_message(AgentMessage::Status(self.status.clone()));
+                        session.outgoing.send(status).await.unwrap_or_default();
                     }
                     self.links.clear();
                     let manager = address.clone();
@@ -298,7 +298,7 @@ impl SessionClient {
                 Some(ManagerMessage::Welcome(welcome)) => Ok(OpenOutcome::Session(Box::new(Session {
                     incoming,
                     outgoing,
-                    heartbeat: Duration::from_millis(welcome.heartbeat_period_ms.max(100)),
+                    heartbeat: heartbeat_period(&welcome),
                     last_read: link.last_read.clone(),
                 }))),
                 Some(ManagerMessage::Redirect(redirect)) => Ok(OpenOutcome::Redirect(redirect.leader)),
@@ -309,7 +309,7 @@ impl SessionClient {
             biased;
             opened = opening => opened?,
             reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
-            () = tokio::time::sleep(SESSION_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not welcome in time")),
+            () = tokio::time::sleep(SESSION_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not open the session in time")),
         };
         if matches!(opened, OpenOutcome::Redirect(_)) {
             self.links.insert(address.to_string(), link);
@@ -407,7 +407,7 @@ impl SessionClient {
             ManagerMessage::Log(request) => Some(SessionEvent::Log(request)),
             ManagerMessage::Tunnel(request) => Some(SessionEvent::Tunnel(request)),
             ManagerMessage::Welcome(welcome) => {
-                period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
+                period.send_replace(heartbeat_period(&welcome));
                 None
             }
             ManagerMessage::Redirect(_) => return Err("the manager no longer leads".to_string()),
@@ -428,6 +428,10 @@ impl SessionClient {
             }
         }
     }
+}
+
+fn heartbeat_period(welcome: &Welcome) -> Duration {
+    Duration::from_millis(welcome.heartbeat_period_ms).max(MIN_HEARTBEAT_PERIOD)
 }
 
 fn wrap_message(mut message: AgentMessage) -> NodeToManager {

@@ -57,12 +57,12 @@ fn verify_peer(
     identity: &Identity,
     peers: &[MovePeer],
 ) -> io::Result<NodeId> {
-    let names =
-        tls::peer_claims(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
-    let found = names.and_then(|names| {
+    let claims =
+        tls::peer_claims(certificates).filter(|claims| claims.subject.cluster_id == identity.cluster_id);
+    let found = claims.and_then(|claims| {
         peers
             .iter()
-            .find(|peer| names.subject.node_id == peer.node_id && peer.keys.contains(&names.key))
+            .find(|peer| claims.subject.node_id == peer.node_id && peer.keys.contains(&claims.key))
     });
     found.map(|peer| peer.node_id.clone()).ok_or_else(|| {
         let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();

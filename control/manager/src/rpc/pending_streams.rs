@@ -32,17 +32,12 @@ struct Waiter<T> {
 
 /// Handle to one pending request. Dropping it cancels the request.
 pub struct Pending<T> {
-    entry: Entry<T>,
+    streams: Arc<PendingStreams<T>>,
+    id: String,
     receiver: oneshot::Receiver<T>,
 }
 
-/// Removes the request from [`PendingStreams`] when dropped.
-struct Entry<T> {
-    streams: Arc<PendingStreams<T>>,
-    id: String,
-}
-
-impl<T> Drop for Entry<T> {
+impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
         self.streams.waiting.lock().remove(&self.id);
     }
@@ -51,7 +46,7 @@ impl<T> Drop for Entry<T> {
 impl<T> Pending<T> {
     /// Returns the request id, which the node must send in its first chunk.
     pub fn id(&self) -> &str {
-        &self.entry.id
+        &self.id
     }
 
     /// Waits until the node opens the stream. Returns `None` on timeout.
@@ -61,7 +56,7 @@ impl<T> Pending<T> {
                 return stream.ok();
             }
             // A missing entry means that the node's stream is just being delivered, so keep waiting.
-            if let Some(waiter) = self.entry.streams.waiting.lock().get_mut(&self.entry.id)
+            if let Some(waiter) = self.streams.waiting.lock().get_mut(&self.id)
                 && !std::mem::take(&mut waiter.is_node_busy)
             {
                 break;
@@ -91,10 +86,8 @@ impl<T> PendingStreams<T> {
         };
         self.waiting.lock().insert(id.clone(), waiter);
         Pending {
-            entry: Entry {
-                streams: Arc::clone(self),
-                id,
-            },
+            streams: Arc::clone(self),
+            id,
             receiver,
         }
     }

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use skep_model::Subject;
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::root_ca;

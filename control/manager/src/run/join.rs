@@ -86,9 +86,8 @@ pub async fn join(
             // Persist before the other managers rely on this node, so that it resumes the join after a crash.
             files::store(state_dir, &identity, &info)?;
             if identity.role == Role::Worker {
-                return integrity::finish(state_dir)
-                    .map(|()| None)
-                    .map_err(JoinError::from);
+                integrity::finish(state_dir)?;
+                return Ok(None);
             }
             let config = ManagerConfig {
                 newest_level,

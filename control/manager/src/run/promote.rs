@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use skep_common::blocking::blocking;
 use skep_model::{Managers, Roster};
 
 use super::error::{JoinError, RunError};
@@ -103,6 +104,5 @@ pub async fn demote(
 /// Removes the Raft store outside the async threads, because deleting a large file can take seconds.
 async fn remove_store(state_dir: &Path) -> Result<(), RunError> {
     let state_dir = state_dir.to_path_buf();
-    let removed = tokio::task::spawn_blocking(move || files::clear_raft(&state_dir)).await;
-    removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    blocking(move || files::clear_raft(&state_dir)).await
 }

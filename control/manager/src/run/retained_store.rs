@@ -43,7 +43,7 @@ pub(super) fn retain(
     files::make_dir(&dir)?;
     identity.store(&dir, lock)?;
     files::store_member_info(&dir, info)?;
-    tracing::warn!(folder = %dir.display(), "the swarm continued without this manager: what it had is kept");
+    tracing::warn!(directory = %dir.display(), "the swarm continued without this manager: what it had is kept");
     for name in [high_water_mark::FILE, RAFT_DIR] {
         move_if_exists(&state_dir.join(name), &dir.join(name))?;
     }

@@ -27,12 +27,12 @@ use crate::raft::election::run_elections;
 use crate::raft::group::Group;
 use crate::raft::heartbeat::{self, Heartbeats};
 use crate::raft::network::Peers;
-use crate::raft::peer_discovery::run;
+use crate::raft::peer_discovery;
 use crate::raft::peer_health::Health;
 use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::rollback_detection::{persist_high_water_mark, run_rollback_detection};
 use crate::raft::simulation_hooks;
-use crate::raft::snapshots::run_snapshot_trigger;
+use crate::raft::snapshot_trigger::run_snapshot_trigger;
 use crate::raft::store::StoreOptions;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::connection_gate::Gate;
@@ -146,7 +146,7 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     let running = assemble(config, store).await?;
     let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.wait_for_membership());
     if !matches!(members.await, Ok(Some(_))) {
-        tracing::info!("this manager is no member yet");
+        tracing::info!("this manager is not a Raft member yet");
     }
     Ok(running)
 }
@@ -190,9 +190,9 @@ pub(super) async fn assemble_on(
 ) -> Result<RunningManager, RunError> {
     let identity = config.identity;
     let gate = Arc::new(Gate::default());
-    let (renewed, current) = watch::channel(identity.clone());
+    let (identity_tx, identity_rx) = watch::channel(identity.clone());
     let credentials = Credentials {
-        identity: current.clone(),
+        identity: identity_rx.clone(),
         local_manager: None,
         // The list of managers can be empty: members are dialed by node id, and the Raft membership decides
         // who is a member.
@@ -256,7 +256,7 @@ pub(super) async fn assemble_on(
         });
     };
     let (heartbeat_tx, accepted) = mpsc::channel(HEARTBEAT_QUEUE_SIZE);
-    let serving = serve(listener, server.clone(), current, heartbeat_tx, stop.clone());
+    let serving = serve(listener, server.clone(), identity_rx, heartbeat_tx, stop.clone());
     spawn(Box::pin(serving));
     let heartbeat_thread = {
         let group = group.clone();
@@ -273,7 +273,7 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(server.authorizer.clone().watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
-    spawn(Box::pin(run(group.clone())));
+    spawn(Box::pin(peer_discovery::run(group.clone())));
     spawn(Box::pin(heartbeats.watch_core()));
     spawn(Box::pin(group.clone().watch_store()));
     spawn(Box::pin(run_clock_sync(group.clone())));
@@ -290,7 +290,7 @@ pub(super) async fn assemble_on(
         proposer,
         #[cfg(test)]
         leader_runner,
-        identity_tx: renewed,
+        identity_tx,
         gate,
         tasks,
         shutdown,

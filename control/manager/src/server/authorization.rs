@@ -78,13 +78,17 @@ fn policy_for(path: &str) -> Result<Policy, Status> {
 
 /// The caller's identity. It is in the extensions of every request that was authorized with a certificate.
 #[derive(Clone)]
-pub(super) struct Caller(pub Arc<CertClaims>);
+struct Caller(Arc<CertClaims>);
+
+/// Returns the claims of the caller's certificate.
+pub(super) fn caller_claims<T>(request: &Request<T>) -> Result<Arc<CertClaims>, Status> {
+    let caller = request.extensions().get::<Caller>();
+    Ok(caller.ok_or_else(unauthenticated)?.0.clone())
+}
 
 /// Returns the subject of the caller's certificate.
 pub(super) fn caller<T>(request: &Request<T>) -> Result<Subject, Status> {
-    let caller = request.extensions().get::<Caller>();
-    let caller = caller.ok_or_else(unauthenticated)?;
-    Ok(caller.0.subject.clone())
+    Ok(caller_claims(request)?.subject.clone())
 }
 
 /// Returns the source address of the caller's connection.
@@ -92,7 +96,8 @@ pub(super) fn source<T>(request: &Request<T>) -> Option<IpAddr> {
     request.extensions().get::<Peer>()?.source
 }
 
-fn unauthenticated() -> Status {
+/// The error for a caller without a node certificate.
+pub(super) fn unauthenticated() -> Status {
     Status::unauthenticated("this call needs a node certificate")
 }
 
@@ -200,14 +205,13 @@ impl Authorizer {
             if connection.token.is_cancelled() {
                 return false;
             }
-            match self.access_level(&connection.claims) {
+            if let Some(level) = self.access_level(&connection.claims)
+                && level >= connection.level
+            {
                 // The connection's access level can rise when this manager's state catches up with the
                 // certificate.
-                Some(level) if level >= connection.level => {
-                    connection.level = level;
-                    return true;
-                }
-                _ => {}
+                connection.level = level;
+                return true;
             }
             let node_id = &connection.claims.subject.node_id;
             tracing::info!(

@@ -10,7 +10,7 @@ use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::{authorization, root_ca};
 use tonic::{Request, Response, Status};
 
-use super::authorization::Caller;
+use super::authorization::caller_claims;
 use super::{ServerState, join_token_check};
 use crate::ca::authority::{AuthorityError, SigningRequest, issue_node_certificate};
 use crate::ca::token;
@@ -76,7 +76,8 @@ impl ServerState {
         }))
     }
 
-    pub(super) fn managers(&self) -> Vec<String> {
+    /// Returns the `host:port` addresses of all managers.
+    fn managers(&self) -> Vec<String> {
         let state = self.group.state();
         let state = state.borrow();
         let managers = state
@@ -149,9 +150,7 @@ impl Ca for ServerState {
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let Caller(claims) =
-            caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
+        let claims = caller_claims(&request)?;
         let key_request = SigningRequest::from_pem(&request.get_ref().csr_pem).map_err(signing_status)?;
         // Catch up first, so that the certificate does not carry an outdated role.
         self.proposer.barrier().await.map_err(proposal_status)?;

@@ -19,18 +19,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use super::ServerState;
 use super::admission::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES};
-use super::authorization::authorization_layer;
+use super::authorization::{authorization_layer, unauthenticated};
 use crate::ca::Identity;
 use crate::rpc::channel::{SESSION_TIMEOUT, set_user_timeout};
 use crate::rpc::connection_gate::{Closable, Peer};
-use crate::rpc::tls::{self, HEARTBEAT_ALPN, TlsError};
+use crate::rpc::tls::{self, HEARTBEAT_ALPN};
 use crate::rpc::wire::ca_server::CaServer;
 use crate::rpc::wire::control_server::ControlServer;
 use crate::rpc::wire::dispatcher_server::DispatcherServer;
@@ -43,6 +42,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a caller's host may take to acknowledge a keepalive ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a removed node's connection stays open, so that the node can learn why it is refused.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Max lifetime of an unauthenticated connection. A join may wait this long for the leader.
 const UNAUTHENTICATED_MAX_AGE: Duration = Duration::from_secs(30);
 /// Max message size on an unauthenticated connection, in bytes.
@@ -171,10 +172,7 @@ async fn serve_unauthenticated(
 ) -> Result<(), tonic::transport::Error> {
     let guard = authorization_layer(server_state.authorizer.clone());
     let authority = CaServer::from_arc(server_state).max_decoding_message_size(UNAUTHENTICATED_MAX_MESSAGE);
-    let refuse = || async {
-        let status = Status::unauthenticated("this call needs a node certificate");
-        status.into_http::<Body>()
-    };
+    let refuse = || async { unauthenticated().into_http::<Body>() };
     let only_authority = Routes::new(authority).into_axum_router().fallback(refuse);
     Server::builder()
         .initial_stream_window_size(UNAUTHENTICATED_MAX_MESSAGE as u32)
@@ -237,18 +235,14 @@ async fn accept(
 }
 
 fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
-    let config: Result<_, TlsError> = tls::server_config(identity);
-    match config {
+    match tls::server_config(identity) {
         Ok(config) => Some(TlsAcceptor::from(Arc::new(config))),
         Err(error) => {
-            tracing::error!(error = %chain(&error), "the node's certificate is of no use");
+            tracing::error!(error = %chain(&error), "the node's certificate cannot be used");
             None
         }
     }
 }
-
-/// How long a removed node's connection stays open, so that the node can learn why it is refused.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Performs the TLS handshake, then passes the connection to a server according to its certificate.
 async fn handshake(
@@ -285,7 +279,7 @@ async fn handshake(
             if !server_state.authorizer.track_connection(&claims, token) {
                 tracing::info!(
                     node_id = node_id.as_str(),
-                    "refused a connection of a node that is none of the swarm"
+                    "refused a connection of a node that is not in the swarm"
                 );
                 if !server_state.authorizer.belongs_to_swarm(&claims) {
                     return Ok(());

@@ -43,7 +43,7 @@ impl Logs for ServerState {
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut chunks = request.into_inner();
-        let first = first_message(&mut chunks, "a log begins with its order").await?;
+        let first = first_message(&mut chunks, "a log begins with its request id").await?;
         let not_found = || Status::not_found("this log was not requested");
         let waiting = self
             .node_requests

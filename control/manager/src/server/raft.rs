@@ -9,7 +9,7 @@ use skep_orchestrator::authorization::Access;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::ServerState;
-use super::authorization::{Caller, caller};
+use super::authorization::{caller, caller_claims};
 use crate::raft::handlers;
 use crate::raft::leader_transfer::take_over;
 use crate::raft::peer_discovery::handle_announcement;
@@ -52,20 +52,16 @@ impl ServerState {
 #[tonic::async_trait]
 impl Raft for ServerState {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        check_sender(
-            &caller(&request)?,
-            request.get_ref().vote.unwrap_or_default().leader,
-        )?;
+        let sender = request.get_ref().vote.unwrap_or_default().leader;
+        check_sender(&caller(&request)?, sender)?;
         self.check_recipient(request.get_ref().to)?;
         let reply = handlers::append(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
-        check_sender(
-            &caller(&request)?,
-            request.get_ref().vote.unwrap_or_default().leader,
-        )?;
+        let sender = request.get_ref().vote.unwrap_or_default().leader;
+        check_sender(&caller(&request)?, sender)?;
         self.check_recipient(request.get_ref().to)?;
         let reply = handlers::vote(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
@@ -75,15 +71,14 @@ impl Raft for ServerState {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let Caller(claims) = caller.ok_or_else(|| Status::unauthenticated("nobody sends this snapshot"))?;
+        let claims = caller_claims(&request)?;
         let mut chunks = request.into_inner();
         let first = chunks
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("an empty snapshot stream"))?;
         let (Some(vote), Some(meta)) = (first.vote, first.meta) else {
-            return Err(Status::invalid_argument("a snapshot stream without head"));
+            return Err(Status::invalid_argument("a snapshot stream without a header"));
         };
         check_sender(&claims.subject, vote.leader)?;
         self.check_recipient(first.to)?;
@@ -116,7 +111,7 @@ impl Raft for ServerState {
         let leader = self.group.leader().borrow().clone();
         if leader.is_none_or(|leader| leader.node_id != node_id) {
             return Err(Status::failed_precondition(
-                "only the leader gives its place away",
+                "only the leader can transfer leadership",
             ));
         }
         take_over(&self.group).await.map_err(stopped_status)?;
@@ -129,10 +124,8 @@ impl Raft for ServerState {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         check_sender(&caller(&request)?, request.get_ref().leader)?;
         self.check_recipient(request.get_ref().to)?;
-        Ok(Response::new(handlers::heartbeat(
-            &self.group,
-            request.into_inner(),
-        )))
+        let reply = handlers::heartbeat(&self.group, request.into_inner());
+        Ok(Response::new(reply))
     }
 
     async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteResponse>, Status> {

@@ -51,7 +51,7 @@ impl ReverseTunnel for ServerState {
     ) -> Result<Response<Self::OpenStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut chunks = request.into_inner();
-        let first = first_message(&mut chunks, "a connection begins with its order").await?;
+        let first = first_message(&mut chunks, "a connection begins with its request id").await?;
         let not_found = || Status::not_found("this connection was not requested");
         let waiting = self
             .node_requests
@@ -79,7 +79,7 @@ impl ReverseTunnel for ServerState {
             Some((image, source)) => (source.into(), image_request(&state, &node_id, image)?),
             None => move_request(&state, &node_id, &id)?,
         };
-        let target = self.node_requests.open(&to, tunnel_request).await;
+        let target = self.node_requests.open_tunnel(&to, tunnel_request).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut target = target.ok_or_else(|| Status::unavailable("the other node does not respond"))?;
         let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);

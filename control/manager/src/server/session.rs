@@ -91,19 +91,16 @@ impl Dispatcher for ServerState {
         let opened = self.leader_runner.dispatcher.open(&node_id, source, node_status);
         let opened = opened.map_err(|duplicate| Status::already_exists(duplicate.to_string()))?;
         let Some(mut session) = opened else {
-            let redirect = ManagerMessage::Redirect(self.redirect());
-            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wrap_message(
-                redirect,
-            ))))));
+            let redirect = wrap_message(ManagerMessage::Redirect(self.redirect()));
+            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(redirect)))));
         };
         let leader_runner = self.leader_runner.clone();
         let id = session.id;
         tokio::spawn(async move {
+            let dispatcher = &leader_runner.dispatcher;
             if let Some(node_status) = session.pending_status {
-                leader_runner
-                    .dispatcher
-                    .handle_message(&node_id, id, AgentMessage::Status(node_status))
-                    .await;
+                let message = AgentMessage::Status(node_status);
+                dispatcher.handle_message(&node_id, id, message).await;
             }
             // This loop ends when the node's stream ends, or when the leader drops the session.
             while let Some(next) = session
@@ -112,12 +109,7 @@ impl Dispatcher for ServerState {
                 .await
             {
                 match next {
-                    Ok(Some(message)) => {
-                        leader_runner
-                            .dispatcher
-                            .handle_message(&node_id, id, message)
-                            .await
-                    }
+                    Ok(Some(message)) => dispatcher.handle_message(&node_id, id, message).await,
                     Ok(None) => break,
                     Err(status) => {
                         tracing::info!(
@@ -129,16 +121,13 @@ impl Dispatcher for ServerState {
                     }
                 }
             }
-            leader_runner.dispatcher.close(&node_id, id);
+            dispatcher.close(&node_id, id);
         });
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.messages.recv().await);
         let split = move |message| {
-            tokio_stream::iter(
-                secret_contents::split(message, &cached)
-                    .into_iter()
-                    .flat_map(chunking::split),
-            )
+            let messages = secret_contents::split(message, &cached);
+            tokio_stream::iter(messages.into_iter().flat_map(chunking::split))
         };
         let chunks = futures_util::StreamExt::flat_map(ReceiverStream::new(session.messages), split);
         let later = chunks.merge(ReceiverStream::new(session.requests));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use hickory_proto::rr::rdata::A;
 use proptest::prelude::*;
 
 use super::*;

@@ -92,7 +92,7 @@ async fn idle_connections_from_one_network_do_not_block_clients() {
     assert!(query_succeeds(&mut early).await);
     // Most permits are taken without a socket, to stay within the usual limit of open files.
     let flooder = |n: usize| [127, 0, 1, (n % 250) as u8 + 1];
-    let take = |n| responder.slots.acquire(flooder(n).into());
+    let take = |n| responder.limiter.acquire(flooder(n).into());
     let permits: Vec<FairPermit> = (0..CONNECTION_LIMITS.max_total).map(take).collect();
     let mut idle = Vec::new();
     for n in 0..40 {
@@ -120,7 +120,7 @@ async fn spoofed_udp_flood_does_not_block_tcp_queries() {
     let connection = Connection {
         responder: &responder,
         client: client.ip(),
-        slot: &responder.slots.acquire(client.ip()),
+        permit: &responder.limiter.acquire(client.ip()),
     };
     let start = Instant::now();
     let querying = async {

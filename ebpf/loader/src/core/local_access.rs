@@ -1,5 +1,5 @@
 //! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These
-//! are the node's addresses and all floating IPs. `ebpf/programs/src/sockets.rs` decides which
+//! are the node's addresses and all floating IPs. `ebpf/programs/src/host_socket_rules.rs` decides which
 //! connections are redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_COUNT, published};
 
-use crate::core::map_contents::address;
+use crate::core::map_contents::{address, network_order};
 use crate::tables::{IngressEntry, Tables};
 
 /// Assigns a placeholder to each dedicated floating IP. A placeholder is a link-local address that stands for
@@ -26,9 +26,9 @@ pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     for address in dedicated {
         // Fibonacci hashing gives adjacent addresses very different hashes.
         let hash = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
-        let slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
+        let mut slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
         // If no placeholder is free, local sockets treat the floating IP like any remote address.
-        if let Some(slot) = slots.into_iter().find(|slot| taken.insert(*slot)) {
+        if let Some(slot) = slots.find(|slot| taken.insert(*slot)) {
             let placeholder = u32::from(Ipv4Addr::from(PLACEHOLDERS)) + slot;
             found.insert(address, Ipv4Addr::from(placeholder));
         }
@@ -44,7 +44,7 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
         uplink.addresses.iter().map(move |found| (found, outside))
     });
     let placeholders = placeholders(&tables.ingress);
-    let shared = tables.ingress.iter().map(|entry| (&entry.address, 1));
+    let floating = tables.ingress.iter().map(|entry| (&entry.address, 1));
     let others = tables.other_addresses.iter().map(|other| (other, 0));
     let has_ipv6 = tables
         .published_v6
@@ -52,18 +52,14 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
         .any(|entry| entry.flags & published::HOST == 0);
     others
         .chain(uplinks)
-        .chain(shared)
+        .chain(floating)
         .filter(|(found, _)| found.is_ipv4() || has_ipv6)
         .map(|(found, outside)| {
-            let placeholder = placeholders.get(found).unwrap_or(&mesh);
-            let placeholder_be = u32::from_ne_bytes(placeholder.octets());
-            (
-                address(*found),
-                LocalAddressValue {
-                    placeholder_be,
-                    outside,
-                },
-            )
+            let value = LocalAddressValue {
+                placeholder_be: network_order(*placeholders.get(found).unwrap_or(&mesh)),
+                outside,
+            };
+            (address(*found), value)
         })
         .collect()
 }

@@ -2,7 +2,7 @@
 //! tasks, floating IPs. While a task drains after leaving its service, the maps still give it the
 //! service's VIP. Published ports are written by `datapath/published_ports.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
@@ -15,7 +15,7 @@ use skep_ebpf_common::{
 };
 
 use crate::core::uplinks::uplinks;
-use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, Tables};
+use crate::tables::{NetworkEntry, RouterEntry, Tables};
 
 /// Calls a macro with the field name, map name, key type and value type of each map. A map comes before the
 /// maps that refer to it.
@@ -69,7 +69,7 @@ pub fn contents(
     }
     for node in &tables.nodes {
         let underlay = address(node.underlay);
-        let tunnel_be = node.tunnel.last().map_or(0, |a| u32::from_ne_bytes(a.octets()));
+        let tunnel_be = node.tunnel.last().copied().map_or(0, network_order);
         let mesh_be = match (tables.mesh_encrypted, tunnel_be) {
             (false, _) => 0,
             (true, 0) => UNREACHABLE_NODE,
@@ -98,6 +98,7 @@ pub fn contents(
         .map(|n| (n.vni | key_bit(n.gateway), network(n)))
         .collect();
     add_endpoints(&mut contents, tables, actual);
+    add_services(&mut contents, tables);
     contents.host_aliases = host_aliases(tables, &contents.networks);
     contents.routers = tables.routers.iter().map(router).collect();
     contents
@@ -130,10 +131,11 @@ fn router(entry: &RouterEntry) -> (EndpointKey, RouterValue) {
     for (pair, network) in value.networks_be.iter_mut().zip(&entry.networks) {
         *pair = [network.network(), network.netmask()].map(network_order);
     }
-    (key(entry.vni, entry.address.into()), value)
+    (endpoint_key(entry.vni, entry.address.into()), value)
 }
 
-fn network_order(address: Ipv4Addr) -> u32 {
+/// Converts an IPv4 address to a word in network byte order.
+pub fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
@@ -141,11 +143,7 @@ fn network_order(address: Ipv4Addr) -> u32 {
 /// floating IP's entry overrides an equal uplink address. An interface that is missing from `macs` does not
 /// exist, so this node cannot become the active node of that interface's floating IP.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
-    let multihomed = if tables.uplinks.len() > 1 {
-        OWN_MULTIHOMED
-    } else {
-        0
-    };
+    let multihomed = flag_if(tables.uplinks.len() > 1, OWN_MULTIHOMED);
     let uplink_addresses = tables.uplinks.iter().flat_map(|uplink| {
         let value = OwnAddressValue {
             ifindex: uplink.ifindex,
@@ -158,10 +156,9 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
         let (ifindex, mac) = macs
             .get(&entry.ifindex)
             .map_or((0, [0; 6]), |mac| (entry.ifindex, *mac));
-        let dedicated = if entry.dedicated { OWN_DEDICATED } else { 0 };
         let value = OwnAddressValue {
             ifindex,
-            flags: OWN_INGRESS | dedicated | multihomed,
+            flags: OWN_INGRESS | flag_if(entry.dedicated, OWN_DEDICATED) | multihomed,
             mac,
             pad: 0,
         };
@@ -170,83 +167,104 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
     uplink_addresses.chain(ingress).collect()
 }
 
+/// Adds the containers' endpoints. A local endpoint also gets entries in `SOURCES` and `INTERFACES`.
 fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) {
     let serving: BTreeMap<EndpointKey, Address> = tables
         .services
         .iter()
-        .flat_map(|s| s.backends.iter().map(|b| (key(s.vni, *b), address(s.vip))))
+        .flat_map(|s| {
+            s.backends
+                .iter()
+                .map(|b| (endpoint_key(s.vni, *b), address(s.vip)))
+        })
         .collect();
-    let vips: BTreeMap<EndpointKey, ()> = tables.services.iter().map(|s| (key(s.vni, s.vip), ())).collect();
-    let ingress = ingress_endpoints(tables);
-    let tails = mac_tails(tables);
+    let vips: BTreeSet<(u32, Address)> = tables.services.iter().map(|s| (s.vni, address(s.vip))).collect();
+    let ingress_endpoints = ingress_endpoints(tables);
+    let mac_tails = mac_tails(tables);
     for entry in &tables.endpoints {
-        let endpoint = key(entry.vni, entry.address);
-        let previous_vip = actual.get(&endpoint).map(|old| old.vip).filter(|vip| {
-            vips.contains_key(&EndpointKey {
-                network: entry.vni,
-                address: *vip,
-            })
-        });
-        let vip = serving
-            .get(&endpoint)
-            .copied()
-            .or(previous_vip)
-            .unwrap_or_default();
-        let serves = if serving.contains_key(&endpoint) {
-            ENDPOINT_SERVING
-        } else {
-            0
+        let endpoint = endpoint_key(entry.vni, entry.address);
+        let current_vip = serving.get(&endpoint).copied();
+        let previous_vip = actual.get(&endpoint).map(|old| old.vip);
+        let previous_vip = previous_vip.filter(|vip| vips.contains(&(entry.vni, *vip)));
+        let vip = current_vip.or(previous_vip).unwrap_or_default();
+        let mac_tail = entry.local.and_then(|local| mac_tails.get(&local.ifindex));
+        let mac_tail = mac_tail.copied().unwrap_or_default();
+        let value = EndpointValue {
+            kind: ENDPOINT_CONTAINER,
+            flags: flag_if(current_vip.is_some(), ENDPOINT_SERVING)
+                | flag_if(entry.local.is_some_and(|local| local.is_leaf), ENDPOINT_LEAF)
+                | encrypted(contents, entry.vni, entry.address),
+            node: entry.node,
+            ifindex: entry.local.map_or(0, |local| local.ifindex),
+            backends: 0,
+            mac_tail,
+            vip,
         };
-        let leaf = if entry.local.is_some_and(|local| local.is_leaf) {
-            ENDPOINT_LEAF
-        } else {
-            0
+        contents.endpoints.insert(endpoint, value);
+
+        let Some(local) = entry.local else { continue };
+        let source_key = SourceKey {
+            container: local.container,
+            address: endpoint.address,
         };
-        let flags = serves | leaf | encrypted(contents, entry.vni, entry.address);
-        let tail = entry.local.and_then(|local| tails.get(&local.ifindex));
-        let tail = tail.copied().unwrap_or_default();
-        add_endpoint(contents, entry, endpoint, (vip, flags, tail));
-        add_interface(contents, entry, &ingress, (vip, tail));
+        let source = SourceValue {
+            network: entry.vni,
+            vip,
+            policy: 0,
+        };
+        contents.sources.insert(source_key, source);
+
+        let key_bit = key_bit(entry.address);
+        let found = ingress_endpoints.get(&(local.container, key_bit));
+        let (ingress_network, ingress) = found.copied().unwrap_or_default();
+        let network_config = contents.networks.get(&(entry.vni | key_bit));
+        let interface = InterfaceValue {
+            container: local.container,
+            network: entry.vni,
+            address: endpoint.address,
+            vip,
+            network_config: network_config.copied().unwrap_or(UNKNOWN_NETWORK),
+            ingress_network,
+            mac_tail,
+            ingress,
+            policy: 0,
+        };
+        contents.interfaces.insert(local.ifindex | key_bit, interface);
     }
+}
+
+/// Adds the VIPs and their backends. The containers' endpoints must already be in `contents`.
+fn add_services(contents: &mut Contents, tables: &Tables) {
     for service in &tables.services {
-        let vip = address(service.vip);
+        let vip = endpoint_key(service.vni, service.vip);
         // Sorting keeps the slots stable. A backend without an endpoint is skipped, because it is
         // unreachable.
-        let mut backends: Vec<(Address, u32)> = service
+        let backends: BTreeSet<(Address, u32)> = service
             .backends
             .iter()
-            .filter_map(|b| {
-                contents
-                    .endpoints
-                    .get(&key(service.vni, *b))
-                    .map(|e| (address(*b), e.node))
-            })
+            .map(|backend| endpoint_key(service.vni, *backend))
+            .filter_map(|backend| Some((backend.address, contents.endpoints.get(&backend)?.node)))
             .collect();
-        backends.sort_unstable();
-        backends.dedup();
         let value = EndpointValue {
             kind: ENDPOINT_VIP,
             flags: encrypted(contents, service.vni, service.vip),
             backends: backends.len() as u32,
             ..EndpointValue::default()
         };
-        contents.endpoints.insert(key(service.vni, service.vip), value);
-        contents
-            .backends
-            .extend(backends.into_iter().zip(0_u32..).map(|((address, node), slot)| {
-                (
-                    BackendKey {
-                        network: service.vni,
-                        slot,
-                        vip,
-                    },
-                    BackendValue {
-                        address,
-                        node,
-                        spare: 0,
-                    },
-                )
-            }));
+        contents.endpoints.insert(vip, value);
+        for (slot, (address, node)) in (0_u32..).zip(backends) {
+            let backend_key = BackendKey {
+                network: service.vni,
+                slot,
+                vip: vip.address,
+            };
+            let backend = BackendValue {
+                address,
+                node,
+                spare: 0,
+            };
+            contents.backends.insert(backend_key, backend);
+        }
     }
 }
 
@@ -271,38 +289,9 @@ fn encrypted(contents: &Contents, vni: u32, address: IpAddr) -> u32 {
     }
 }
 
-fn add_endpoint(
-    contents: &mut Contents,
-    entry: &EndpointEntry,
-    endpoint: EndpointKey,
-    (vip, flags, mac_tail): (Address, u32, u32),
-) {
-    let ifindex = entry.local.map_or(0, |l| l.ifindex);
-    let value = EndpointValue {
-        kind: ENDPOINT_CONTAINER,
-        flags,
-        node: entry.node,
-        ifindex,
-        backends: 0,
-        mac_tail,
-        vip,
-    };
-    contents.endpoints.insert(endpoint, value);
-    if let Some(local) = entry.local {
-        let container = local.container;
-        let source = SourceKey {
-            container,
-            address: endpoint.address,
-        };
-        contents.sources.insert(
-            source,
-            SourceValue {
-                network: entry.vni,
-                vip,
-                policy: 0,
-            },
-        );
-    }
+/// Returns `flag` if `condition` holds, and 0 otherwise.
+pub fn flag_if<T: Default>(condition: bool, flag: T) -> T {
+    if condition { flag } else { T::default() }
 }
 
 /// Returns the bit that selects the address's family in a map key: `KEY_V6` or 0.
@@ -339,49 +328,23 @@ fn ingress_endpoints(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
         .collect()
 }
 
-fn add_interface(
-    contents: &mut Contents,
-    entry: &EndpointEntry,
-    ingress: &BTreeMap<(u32, u32), (u32, Address)>,
-    (vip, mac_tail): (Address, u32),
-) {
-    let Some(local) = entry.local else { return };
-    let key_bit = key_bit(entry.address);
-    let found = ingress.get(&(local.container, key_bit));
-    let (ingress_network, ingress) = found.copied().unwrap_or_default();
-    let network_config = contents.networks.get(&(entry.vni | key_bit));
-    let value = InterfaceValue {
-        container: local.container,
-        network: entry.vni,
-        address: address(entry.address),
-        vip,
-        network_config: network_config.copied().unwrap_or(UNKNOWN_NETWORK),
-        ingress_network,
-        mac_tail,
-        ingress,
-        policy: 0,
-    };
-    contents.interfaces.insert(local.ifindex | key_bit, value);
-}
-
 fn network(entry: &NetworkEntry) -> NetworkValue {
-    let flag = |set: bool, flag: u32| if set { flag } else { 0 };
     NetworkValue {
         subnet: address(entry.subnet.network()),
         mask: mask(entry.subnet),
         gateway: address(entry.gateway),
         mtu: entry.mtu,
-        flags: flag(entry.internal, NETWORK_INTERNAL)
-            | flag(entry.ingress, NETWORK_INGRESS)
-            | flag(entry.more_subnets, NETWORK_SUBNETS)
-            | flag(entry.encrypted, NETWORK_ENCRYPTED),
+        flags: flag_if(entry.internal, NETWORK_INTERNAL)
+            | flag_if(entry.ingress, NETWORK_INGRESS)
+            | flag_if(entry.more_subnets, NETWORK_SUBNETS)
+            | flag_if(entry.encrypted, NETWORK_ENCRYPTED),
     }
 }
 
 /// Converts an IP address to the form that the eBPF maps use.
 pub fn address(ip: IpAddr) -> Address {
     match ip {
-        IpAddr::V4(v4) => Address::v4(u32::from_ne_bytes(v4.octets())),
+        IpAddr::V4(v4) => Address::v4(network_order(v4)),
         IpAddr::V6(v6) => {
             let o = v6.octets();
             let word = |i: usize| u32::from_ne_bytes([o[i], o[i + 1], o[i + 2], o[i + 3]]);
@@ -402,7 +365,8 @@ fn mask(subnet: IpNet) -> Address {
     }
 }
 
-fn key(network: u32, ip: IpAddr) -> EndpointKey {
+/// Returns the key of an endpoint or a VIP in `ENDPOINTS`.
+pub fn endpoint_key(network: u32, ip: IpAddr) -> EndpointKey {
     EndpointKey {
         network,
         address: address(ip),

@@ -9,7 +9,7 @@ use skep_ebpf_common::{
     POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED, PortRange, Ports, PublishedKey, RuleKey, Workload,
 };
 
-use crate::core::map_contents::{Contents, address};
+use crate::core::map_contents::{Contents, address, endpoint_key, flag_if};
 use crate::tables::{Policy, PortSet};
 
 /// The entries of `EGRESS_NETWORKS`, by prefix length in bits and key.
@@ -44,7 +44,7 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
             protocol: port.protocol.number().into(),
             port_be: port.port.to_be(),
         };
-        let protected = if port.is_protected { POLICY_PROTECTED } else { 0 };
+        let protected = flag_if(port.is_protected, POLICY_PROTECTED);
         *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected;
     }
     set_flags(contents);
@@ -62,20 +62,15 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
 /// Fills `contents.workloads`. Returns the identities of the services that are no longer in `policy`, but
 /// whose entries are kept from the kernel's map.
 fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> BTreeSet<u64> {
-    let listed = policy.workloads.iter().map(|(&(network, ip), workload)| {
-        let address = address(ip);
-        (EndpointKey { network, address }, *workload)
-    });
+    let listed = policy.workloads.iter();
+    let listed = listed.map(|(&(network, ip), workload)| (endpoint_key(network, ip), *workload));
     let mut workloads: BTreeMap<EndpointKey, Workload> = listed.collect();
     let known: BTreeSet<u64> = workloads.values().map(|workload| workload.service).collect();
     let mut retained = BTreeSet::new();
     for &(network, ip) in &policy.unknown {
-        let address = address(ip);
-        let key = EndpointKey { network, address };
-        if let Some(workload) = actual
-            .workloads
-            .get(&key)
-            .filter(|_| is_same_endpoint(contents, actual, &key))
+        let key = endpoint_key(network, ip);
+        if let Some(workload) = actual.workloads.get(&key)
+            && is_same_endpoint(contents, actual, &key)
         {
             workloads.insert(key, *workload);
             retained.insert(workload.service);
@@ -117,25 +112,15 @@ fn is_tracked_late(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) 
 /// Marks the endpoints whose packets must be checked.
 fn set_flags(contents: &mut Contents) {
     let mut ports = contents.restricted_ports.values();
-    let protected = if ports.any(|closed_to| closed_to & POLICY_PROTECTED != 0) {
-        POLICY_PROTECTED
-    } else {
-        0
-    };
+    let is_protected = ports.any(|closed_to| closed_to & POLICY_PROTECTED != 0);
     let workloads = &contents.workloads;
     let sender_flags = |network: u32, address: Address| {
         let workload = workloads.get(&EndpointKey { network, address });
-        let flag = |flags: u32, bit: u32| {
-            if workload.is_some_and(|workload| workload.has(flags)) {
-                bit
-            } else {
-                0
-            }
-        };
-        flag(Workload::ANY_POLICY, POLICY_OVERLAY)
-            | flag(Workload::EGRESS_RULES, POLICY_EGRESS)
-            | flag(Workload::CONFINED, POLICY_CONFINED)
-            | protected
+        let has = |flags: u32| workload.is_some_and(|workload| workload.has(flags));
+        flag_if(has(Workload::ANY_POLICY), POLICY_OVERLAY)
+            | flag_if(has(Workload::EGRESS_RULES), POLICY_EGRESS)
+            | flag_if(has(Workload::CONFINED), POLICY_CONFINED)
+            | flag_if(is_protected, POLICY_PROTECTED)
     };
     for interface in contents.interfaces.values_mut() {
         interface.policy = sender_flags(interface.network, interface.address);
@@ -149,14 +134,12 @@ fn set_flags(contents: &mut Contents) {
             .is_some_and(|interface| interface.policy & POLICY_EGRESS != 0)
             .into();
     }
-    for (key, _) in workloads
-        .iter()
-        .filter(|(_, workload)| workload.has(Workload::ANY_POLICY))
-    {
-        contents
-            .endpoints
-            .entry(*key)
-            .and_modify(|endpoint| endpoint.flags |= ENDPOINT_POLICY);
+    for (key, workload) in workloads {
+        if workload.has(Workload::ANY_POLICY)
+            && let Some(endpoint) = contents.endpoints.get_mut(key)
+        {
+            endpoint.flags |= ENDPOINT_POLICY;
+        }
     }
 }
 
@@ -185,10 +168,9 @@ fn to_ports(set: &PortSet) -> Ports {
     if set.contains(&PortRange::ALL) {
         ranges[0] = PortRange::ALL;
     } else {
-        ranges
-            .iter_mut()
-            .zip(set)
-            .for_each(|(slot, range)| *slot = *range);
+        for (slot, range) in ranges.iter_mut().zip(set) {
+            *slot = *range;
+        }
     }
     Ports { ranges }
 }

@@ -64,11 +64,9 @@ pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<G
         } else {
             check(entry)
         };
-        refused.extend(
-            checked
-                .err()
-                .map(|error| (entry.published_port, error.to_string())),
-        );
+        if let Err(error) = checked {
+            refused.push((entry.published_port, error.to_string()));
+        }
         checked.is_ok()
     });
     let is_shared = |(_, first): &KeyedPort, (_, other): &KeyedPort| {
@@ -128,14 +126,13 @@ fn keyed_v4<'a>(
     entry: &'a PublishedEntry,
     placeholders: &BTreeMap<IpAddr, Ipv4Addr>,
 ) -> impl Iterator<Item = KeyedPort<'a>> + use<'a> {
-    let named = entry.floating_ip;
-    let placeholder = named.and_then(|named| placeholders.get(&named));
-    let addresses = [
-        named.map_or(Some(Address::default()), |named| {
-            named.is_ipv4().then(|| address(named))
-        }),
-        placeholder.map(|placeholder| address(IpAddr::V4(*placeholder))),
-    ];
+    let addresses = match entry.floating_ip {
+        None => [Some(Address::default()), None],
+        Some(ip) => [
+            ip.is_ipv4().then(|| address(ip)),
+            placeholders.get(&ip).map(|ip| address(IpAddr::V4(*ip))),
+        ],
+    };
     addresses.into_iter().flatten().map(move |address| {
         let key = PublishedKey {
             address,

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use skep_common::chain;
 
 use super::previous_layout::PreviousLayout;
-use super::{Datapath, DatapathError};
+use super::{Datapath, DatapathError, source};
 use crate::core::uplinks::uplinks;
 use crate::io::attach_point::AttachPoint;
 use crate::io::program_loader::{self, Program};
@@ -48,11 +48,8 @@ impl Datapath {
     }
 
     fn attach(&mut self, point: AttachPoint) -> Result<(), DatapathError> {
-        Ok(attach::attach(
-            &mut self.object,
-            &self.pins,
-            point.with_hook(self.hook),
-        )?)
+        let attachment = point.with_hook(self.hook);
+        Ok(attach::attach(&mut self.object, &self.pins, attachment)?)
     }
 
     fn fixed_points(&self) -> BTreeSet<AttachPoint> {
@@ -68,16 +65,11 @@ impl Datapath {
 
     fn desired_points(&self, tables: &Tables) -> BTreeSet<AttachPoint> {
         let mut desired = self.fixed_points();
-        desired.extend(
-            tables
-                .endpoints
-                .iter()
-                .filter_map(|e| e.local)
-                .map(|l| AttachPoint {
-                    program: Program::Container,
-                    ifindex: l.ifindex,
-                }),
-        );
+        let local = tables.endpoints.iter().filter_map(|endpoint| endpoint.local);
+        desired.extend(local.map(|local| AttachPoint {
+            program: Program::Container,
+            ifindex: local.ifindex,
+        }));
         desired.extend(uplinks(tables).into_keys().map(|ifindex| AttachPoint {
             program: Program::Uplink,
             ifindex,
@@ -188,7 +180,13 @@ impl Datapath {
 
     /// Reloads the programs without the upgrade logic, and attaches them with the requested hook.
     fn reload(&mut self) -> Result<(), DatapathError> {
-        self.object = program_loader::load(&self.source(), &self.constants)?;
+        let source = source(
+            self.build,
+            &self.pins,
+            self.config.max_flows,
+            self.previous.as_ref(),
+        );
+        self.object = program_loader::load(&source, &self.constants)?;
         if self.has_ipv6 {
             program_loader::load_v6(&mut self.object, &self.pins)?;
         }

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use super::{Datapath, DatapathError};
 
 impl Datapath {
-    /// Makes `networks` the deny list. Reads the whole map.
+    /// Replaces the deny list with `networks`. This reads every entry of the map.
     ///
     /// # Errors
     /// When the map cannot be read or written. The list is then partly changed.

@@ -6,17 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use aya::Ebpf;
-use aya::maps::{Array, Map, MapData, MapError, ProgramArray, RingBuf};
+use aya::maps::{Map, MapData, MapError, ProgramArray, RingBuf};
 use skep_common::chain;
 use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
 
 use super::{Datapath, DatapathError};
 use crate::io::program_loader;
 use crate::io::raw_map::from_bytes;
-use crate::io::typed_map::{MapsError, is_absent};
+use crate::io::typed_map::{ArrayMap, MapsError, TypedMap, is_absent};
 
-const WATCH: &str = "WATCH";
-const SAMPLES: &str = "SAMPLES";
 const WINDOW: &str = "SAMPLE_WINDOW";
 
 /// A sample of one connection's packets in one direction.
@@ -52,7 +50,7 @@ pub struct Watch {
     samples: RingBuf<MapData>,
     /// The number of the sampling window. Each read starts a new window, whose first packets are all
     /// reported.
-    window: Array<MapData, u32>,
+    window: ArrayMap<u32>,
     alive_token: Weak<()>,
 }
 
@@ -69,47 +67,38 @@ impl Datapath {
     /// # Errors
     /// When the kernel refuses the programs.
     pub fn watch(&mut self) -> Result<Watch, DatapathError> {
-        let programs = duplicate_handle(&self.object, WATCH)?.try_into();
-        let mut programs: ProgramArray<MapData> = programs.map_err(|source| open(WATCH, source))?;
-        let samples = duplicate_handle(&self.object, SAMPLES)?.try_into();
-        let mut samples: RingBuf<MapData> = samples.map_err(|source| open(SAMPLES, source))?;
+        let mut programs: ProgramArray<MapData> = duplicate_handle(&self.object, "WATCH")?;
+        let mut samples: RingBuf<MapData> = duplicate_handle(&self.object, "SAMPLES")?;
         // Discard the unread samples of the previous watch.
         while samples.next().is_some() {}
-        let window = duplicate_handle(&self.object, WINDOW)?.try_into();
-        let window = window.map_err(|source| open(WINDOW, source))?;
+        let window: ArrayMap<u32> = TypedMap::new(WINDOW, duplicate_handle(&self.object, WINDOW)?);
         program_loader::load_into_slot(&mut self.object, "watch", WATCH_V4, &mut programs)?;
-        let watch = Watch {
+        let mut watch = Watch {
             programs,
             samples,
             window,
             alive_token: Arc::downgrade(&self.alive_token),
         };
         // From here on, an error drops `watch`, which stops the sampling.
-        let mut programs = duplicate_handle(&self.object, WATCH)?
-            .try_into()
-            .map_err(|source| open(WATCH, source))?;
-        program_loader::load_into_slot(&mut self.object, "watch_v6", WATCH_V6, &mut programs)?;
+        program_loader::load_into_slot(&mut self.object, "watch_v6", WATCH_V6, &mut watch.programs)?;
         Ok(watch)
     }
 }
 
 /// Opens another handle to a map, for the watch to own.
-fn duplicate_handle(object: &Ebpf, name: &'static str) -> Result<Map, DatapathError> {
-    let map = object.map(name).ok_or(MapsError::Missing(name))?;
-    let reopen = |data: &MapData| {
-        let found = data.info().and_then(|info| MapData::from_id(info.id()));
-        found.map_err(|source| open(name, source))
+fn duplicate_handle<M: TryFrom<Map, Error = MapError>>(
+    object: &Ebpf,
+    name: &'static str,
+) -> Result<M, MapsError> {
+    let reopen = |data: &MapData| data.info().and_then(|info| MapData::from_id(info.id()));
+    let map = match object.map(name) {
+        Some(Map::ProgramArray(data)) => reopen(data).map(Map::ProgramArray),
+        Some(Map::RingBuf(data)) => reopen(data).map(Map::RingBuf),
+        Some(Map::Array(data)) => reopen(data).map(Map::Array),
+        _ => return Err(MapsError::Missing(name)),
     };
-    match map {
-        Map::ProgramArray(data) => Ok(Map::ProgramArray(reopen(data)?)),
-        Map::RingBuf(data) => Ok(Map::RingBuf(reopen(data)?)),
-        Map::Array(data) => Ok(Map::Array(reopen(data)?)),
-        _ => Err(MapsError::Missing(name).into()),
-    }
-}
-
-fn open(map: &'static str, source: MapError) -> DatapathError {
-    MapsError::Open { map, source }.into()
+    map.and_then(M::try_from)
+        .map_err(|source| MapsError::Open { map: name, source })
 }
 
 impl Watch {
@@ -124,10 +113,7 @@ impl Watch {
     /// # Errors
     /// When the next sampling window cannot be started. The programs then report fewer packets.
     pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
-        let window = self.window.get(&0, 0);
-        let window = window.map_err(|source| MapsError::Read { map: WINDOW, source })?;
-        let result = self.window.set(0, window.wrapping_add(1), 0);
-        result.map_err(|source| MapsError::Write { map: WINDOW, source })?;
+        self.window.increment()?;
         while let Some(record) = self.samples.next() {
             each(decode(&from_bytes(&record)));
         }
@@ -138,10 +124,10 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         for slot in [WATCH_V4, WATCH_V6] {
-            match self.programs.clear_index(&slot) {
-                Ok(()) => {}
-                Err(error) if is_absent(&error) => {}
-                Err(error) => tracing::warn!(error = %chain(&error), "cannot stop packet sampling"),
+            if let Err(error) = self.programs.clear_index(&slot)
+                && !is_absent(&error)
+            {
+                tracing::warn!(error = %chain(&error), "cannot stop packet sampling");
             }
         }
     }

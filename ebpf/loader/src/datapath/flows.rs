@@ -3,7 +3,6 @@
 //! the idle timeouts, `core/flow_eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -13,7 +12,8 @@ use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue};
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
 use crate::core::map_contents::address;
-use crate::io::flows::{ESTABLISHED, FlowTable, HalfOpenTables, Pressure};
+use crate::io::flows::{ESTABLISHED, FlowTable, HalfOpenTables};
+use crate::io::raw_map::RawMap;
 use crate::tables::{FlowReport, FlowUsage, TableUsage};
 
 /// Separate handles to the flow tables. Reading a full table is slow, so it can run on a blocking thread
@@ -22,18 +22,11 @@ use crate::tables::{FlowReport, FlowUsage, TableUsage};
 pub struct FlowTables {
     pub(super) established: FlowTable,
     pub(super) half_open: HalfOpenTables,
-    pressure: Pressure,
+    /// When an insert into `established` last failed, in seconds of CLOCK_MONOTONIC. 0 if none has failed.
+    pressure: RawMap<u32, u32>,
 }
 
 impl FlowTables {
-    pub(super) fn open(pins: &Path) -> Result<Self, DatapathError> {
-        Ok(Self {
-            established: FlowTable::open(pins, ESTABLISHED)?,
-            half_open: HalfOpenTables::open(pins)?,
-            pressure: Pressure::open(pins)?,
-        })
-    }
-
     /// Counts this node's established flows to a task. These are the flows from local clients through a
     /// virtual IP and, if the task is local, its routing mesh flows.
     ///
@@ -60,7 +53,7 @@ impl FlowTables {
     /// When the map cannot be read.
     pub fn is_under_pressure(&self, now: Duration) -> Result<bool, DatapathError> {
         const RECENT_S: u64 = 2;
-        let last_s = u64::from(self.pressure.last_s()?);
+        let last_s = u64::from(self.pressure.get(&0)?.unwrap_or(0));
         Ok(last_s != 0 && now.as_secs() <= last_s + RECENT_S)
     }
 
@@ -74,7 +67,7 @@ impl FlowTables {
         let (established, expired) = expire(&self.established, now_s, |_, _| {})?;
         let mut report = FlowReport {
             established,
-            limit: self.established.limit(),
+            limit: self.established.max_entries(),
             expired,
             ..FlowReport::default()
         };
@@ -116,7 +109,8 @@ impl FlowTables {
             });
         })?;
         let mut evicted = 0;
-        for flow in flow_eviction::select_victims(candidates, waiting, self.established.limit() as usize) {
+        let limit = self.established.max_entries() as usize;
+        for flow in flow_eviction::select_victims(candidates, waiting, limit) {
             // Keep a flow that has become active since the scan.
             let is_idle = |value: &FlowValue| now_s.saturating_sub(value.last_seen_s) >= flow.idle_s / 2;
             evicted += u64::from(self.established.remove_if(&flow.key, is_idle)?);
@@ -176,7 +170,11 @@ impl Datapath {
     /// # Errors
     /// When the pinned maps cannot be opened.
     pub fn flow_tables(&self) -> Result<FlowTables, DatapathError> {
-        FlowTables::open(&self.pins)
+        Ok(FlowTables {
+            established: FlowTable::open(&self.pins, ESTABLISHED)?,
+            half_open: HalfOpenTables::open(&self.pins)?,
+            pressure: RawMap::open(&self.pins, "PRESSURE")?,
+        })
     }
 
     /// Reads CLOCK_MONOTONIC, the clock of the flows' timestamps.

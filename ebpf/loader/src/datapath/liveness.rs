@@ -2,25 +2,20 @@
 //! active for each floating IP. The probe thread writes these changes at once, without a full sync of the
 //! tables.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use aya::maps::{HashMap, MapData};
 use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::io::typed_map;
+use crate::io::typed_map::HashTable;
 
 /// Separate handles to `MARKS` and `HOLDERS`, for use on any thread. The entries outlive this value.
+#[derive(Debug)]
 pub struct Liveness {
-    marks: HashMap<MapData, u32, u32>,
-    active_nodes: HashMap<MapData, Address, HolderValue>,
-}
-
-impl std::fmt::Debug for Liveness {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Liveness").finish_non_exhaustive()
-    }
+    marks: HashTable<u32, u32>,
+    active_nodes: HashTable<Address, HolderValue>,
 }
 
 impl Datapath {
@@ -31,18 +26,9 @@ impl Datapath {
     /// When the pinned maps cannot be opened.
     pub fn liveness(&self) -> Result<Liveness, DatapathError> {
         Ok(Liveness {
-            marks: typed_map::open_pinned(&self.pins, "MARKS")?,
-            active_nodes: typed_map::open_pinned(&self.pins, "HOLDERS")?,
+            marks: HashTable::open_pinned(&self.pins, "MARKS")?,
+            active_nodes: HashTable::open_pinned(&self.pins, "HOLDERS")?,
         })
-    }
-
-    /// Reads CLOCK_MONOTONIC in nanoseconds. [`Liveness::set_active_node`] uses this clock.
-    ///
-    /// # Errors
-    /// When the clock cannot be read.
-    pub fn monotonic_ns() -> Result<u64, DatapathError> {
-        // 64 bits of nanoseconds are 584 years of uptime.
-        Ok(Self::now()?.as_nanos() as u64)
     }
 }
 
@@ -56,11 +42,11 @@ impl Liveness {
     /// When the map cannot be written.
     pub fn mark(&mut self, node: u32, alive: bool) -> Result<(), DatapathError> {
         if !alive {
-            return Ok(typed_map::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
+            return Ok(self.marks.insert(node, MARK_GONE)?);
         }
         if self.marked()?.contains(&node) {
             let recovered_s = Datapath::now()?.as_secs() as u32 + RECOVERY_TIME_S;
-            typed_map::insert(&mut self.marks, "MARKS", node, recovered_s)?;
+            self.marks.insert(node, recovered_s)?;
         }
         Ok(())
     }
@@ -71,26 +57,23 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn mark_agent_down(&mut self, node: u32) -> Result<(), DatapathError> {
-        Ok(typed_map::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
+        Ok(self.marks.insert(node, MARK_SILENT)?)
     }
 
     /// Returns the nodes that are marked as dead, or as running without their agent.
     ///
     /// # Errors
     /// When the map cannot be read.
-    pub fn marked(&self) -> Result<std::collections::BTreeSet<u32>, DatapathError> {
-        let nodes = typed_map::keys(&self.marks, "MARKS")?.into_iter();
-        let is_marked = |node: &u32| {
-            self.marks
-                .get(node, 0)
-                .is_ok_and(|mark| matches!(mark, MARK_GONE | MARK_SILENT))
-        };
+    pub fn marked(&self) -> Result<BTreeSet<u32>, DatapathError> {
+        let nodes = self.marks.keys()?.into_iter();
+        let is_marked = |node: &u32| matches!(self.marks.get(node), Ok(Some(MARK_GONE | MARK_SILENT)));
         Ok(nodes.filter(is_marked).collect())
     }
 
     /// Records the active node of a floating IP, if it is known. The address's replies leave through that
-    /// node. This node answers ARP for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat
-    /// the call within [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
+    /// node. This node responds to ARP for the address until `until_ns`, a time of [`Datapath::now`] in
+    /// nanoseconds. Repeat the call within [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their
+    /// flow's entry node.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -105,12 +88,7 @@ impl Liveness {
             updated_s: Datapath::now()?.as_secs() as u32,
             until_ns: until_ns.unwrap_or(0),
         };
-        Ok(typed_map::insert(
-            &mut self.active_nodes,
-            "HOLDERS",
-            self::address(address),
-            value,
-        )?)
+        Ok(self.active_nodes.insert(self::address(address), value)?)
     }
 
     /// Like [`Self::set_active_node`], but for a floating IP that the network may still route to another
@@ -125,12 +103,7 @@ impl Liveness {
             updated_s: 0,
             until_ns: until_ns.unwrap_or(0),
         };
-        Ok(typed_map::insert(
-            &mut self.active_nodes,
-            "HOLDERS",
-            self::address(address),
-            value,
-        )?)
+        Ok(self.active_nodes.insert(self::address(address), value)?)
     }
 
     /// Removes the entry of a deleted floating IP.
@@ -138,10 +111,6 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn forget(&mut self, address: IpAddr) -> Result<(), DatapathError> {
-        Ok(typed_map::remove(
-            &mut self.active_nodes,
-            "HOLDERS",
-            &self::address(address),
-        )?)
+        Ok(self.active_nodes.remove(&self::address(address))?)
     }
 }

@@ -10,9 +10,8 @@ use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationK
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::io::typed_map::{MapsError, insert, is_absent, open_pinned, remove};
+use crate::io::typed_map::{HashTable, MapsError};
 
-const RESOLVED: &str = "RESOLVED";
 const VIOLATIONS: &str = "VIOLATIONS";
 /// The max number of resolved addresses per service and address family. A container could otherwise fill the
 /// map by resolving many names that match a wildcard.
@@ -24,7 +23,7 @@ const SWEEP_INTERVAL_S: u32 = 600;
 /// [`Datapath::sync`].
 #[derive(Debug)]
 pub struct ResolvedAddresses {
-    map: HashMap<MapData, EgressKey, ResolvedValue>,
+    map: HashTable<EgressKey, ResolvedValue>,
     /// The number of entries, by `EgressKey::subject`.
     counts: BTreeMap<u64, usize>,
     next_sweep_s: u32,
@@ -47,26 +46,15 @@ impl ResolvedAddresses {
     ) -> Result<(), DatapathError> {
         let now_s = now.as_secs() as u32;
         let key = EgressKey::new(service, address(ip));
-        if now_s >= self.next_sweep_s
-            || self
-                .counts
-                .get(&key.subject)
-                .is_some_and(|count| *count >= MAX_ADDRESSES)
-        {
+        let count = self.counts.get(&key.subject).copied().unwrap_or(0);
+        if now_s >= self.next_sweep_s || count >= MAX_ADDRESSES {
             self.sweep(now_s)?;
         }
-        let mut value = match self.map.get(&key, 0) {
-            Ok(value) => value,
-            Err(source) if is_absent(&source) => {
+        let mut value = match self.map.get(&key)? {
+            Some(value) => value,
+            None => {
                 *self.counts.entry(key.subject).or_default() += 1;
                 ResolvedValue::default()
-            }
-            Err(source) => {
-                return Err(MapsError::Read {
-                    map: RESOLVED,
-                    source,
-                }
-                .into());
             }
         };
         if !value.patterns.contains(&pattern) {
@@ -76,18 +64,14 @@ impl ResolvedAddresses {
         value.expires_s = value
             .expires_s
             .max(now_s.saturating_add(ttl_s.max(RESOLVED_LIFETIME_S)));
-        Ok(insert(&mut self.map, RESOLVED, key, value)?)
+        Ok(self.map.insert(key, value)?)
     }
 
     /// Removes the expired addresses. If a service has reached `MAX_ADDRESSES`, removes at least a quarter of
     /// its addresses, starting with those that expire first. Open connections are not affected.
     fn sweep(&mut self, now_s: u32) -> Result<(), DatapathError> {
         let mut by_subject: BTreeMap<u64, Vec<(u32, EgressKey)>> = BTreeMap::new();
-        for entry in self.map.iter() {
-            let (key, value) = entry.map_err(|source| MapsError::Read {
-                map: RESOLVED,
-                source,
-            })?;
+        for (key, value) in self.map.entries()? {
             by_subject
                 .entry(key.subject)
                 .or_default()
@@ -103,7 +87,7 @@ impl ResolvedAddresses {
                 0
             };
             for (_, key) in entries.drain(..expired.max(excess)) {
-                remove(&mut self.map, RESOLVED, &key)?;
+                self.map.remove(&key)?;
             }
             self.counts.insert(subject, entries.len());
         }
@@ -119,7 +103,7 @@ impl Datapath {
     /// When the pinned map cannot be opened.
     pub fn resolved_addresses(&self) -> Result<ResolvedAddresses, DatapathError> {
         Ok(ResolvedAddresses {
-            map: open_pinned(&self.pins, RESOLVED)?,
+            map: HashTable::open_pinned(&self.pins, "RESOLVED")?,
             counts: BTreeMap::new(),
             next_sweep_s: 0,
         })

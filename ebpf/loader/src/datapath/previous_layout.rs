@@ -2,7 +2,7 @@
 //! `attachments.rs` replaces them.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::{attach, bpffs, flows};
@@ -13,7 +13,9 @@ pub(super) struct PreviousLayout {
     pub pins: PathBuf,
     pub layout: u32,
     pub points: BTreeSet<AttachPoint>,
-    hook: Hook,
+    /// The hook of the old programs. The new programs must use the same hook during the upgrade, so that they
+    /// run first.
+    pub hook: Hook,
 }
 
 impl PreviousLayout {
@@ -21,8 +23,8 @@ impl PreviousLayout {
     pub fn find(older: &[PathBuf]) -> Result<Option<Self>, AttachError> {
         let mut found: Option<Self> = None;
         for pins in older {
-            let attachment = attach::attachments(pins)?;
-            let Some(hook) = attachment.first().map(|attachment| attachment.hook) else {
+            let attachments = attach::attachments(pins)?;
+            let Some(hook) = attachments.first().map(|attachment| attachment.hook) else {
                 continue;
             };
             let layout = bpffs::version(pins).unwrap_or(0);
@@ -30,7 +32,7 @@ impl PreviousLayout {
                 found = Some(Self {
                     pins: pins.clone(),
                     layout,
-                    points: attachment.iter().map(|attachment| attachment.point).collect(),
+                    points: attachments.iter().map(|attachment| attachment.point).collect(),
                     hook,
                 });
             }
@@ -38,14 +40,8 @@ impl PreviousLayout {
         Ok(found)
     }
 
-    /// The hook of the old programs. The new programs must use the same hook during the upgrade, so that they
-    /// run first.
-    pub fn hook(&self) -> Hook {
-        self.hook
-    }
-
     /// The directory in which this layout's flow tables are pinned. `None` if this build cannot read them.
-    pub fn flows(&self) -> Option<&PathBuf> {
-        flows::is_readable(self.layout).then_some(&self.pins)
+    pub fn flows(&self) -> Option<&Path> {
+        flows::is_readable(self.layout).then_some(self.pins.as_path())
     }
 }

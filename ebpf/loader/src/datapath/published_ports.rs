@@ -36,8 +36,8 @@ impl Datapath {
         let written = std::mem::take(&mut self.written);
         let mut slots = SlotAllocator::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
-            let target = match self.write_group(group, &mut slots)? {
-                Some(target) => target,
+            let location = match self.write_group(group, &mut slots)? {
+                Some(location) => location,
                 None => self.overwrite(group, &mut slots, report)?,
             };
             let is_shared =
@@ -45,7 +45,7 @@ impl Datapath {
             for ports in group.ports.chunk_by(is_shared) {
                 let allowed = self.maps.allowed.intern(&ports[0].1.allowed)?;
                 for port in ports {
-                    self.write_port(*port, target, allowed, report)?;
+                    self.write_port(*port, location, allowed, report)?;
                 }
             }
         }
@@ -99,7 +99,7 @@ impl Datapath {
             None => return Ok(None),
             Some(Slot::Existing(base)) => base,
             Some(Slot::New(base)) => {
-                self.maps.write_tasks(base, &group.tasks)?;
+                self.maps.tasks.write(base, &group.tasks)?;
                 base
             }
         };
@@ -109,7 +109,7 @@ impl Datapath {
             Some(Slot::Existing(base)) => base,
             Some(Slot::New(base)) => {
                 let rows = backend_rows::build(ranked.seed, ranked.rows_log2, &ranked.candidates);
-                self.maps.write_rows(base, &rows)?;
+                self.maps.rows.write(base, &rows)?;
                 base
             }
         };
@@ -136,7 +136,7 @@ impl Datapath {
         tasks.truncate(length as usize);
         tasks.sort_unstable();
         slots.forget_list(tasks_base);
-        self.maps.write_tasks(tasks_base, &tasks)?;
+        self.maps.tasks.write(tasks_base, &tasks)?;
         if tasks.len() < group.ranked.candidates.len() {
             let reason = PublishError::TaskTableFull(tasks.len()).to_string();
             let ports = group.ports.iter();
@@ -166,7 +166,7 @@ impl Datapath {
     fn write_port(
         &mut self,
         (key, entry): KeyedPort<'_>,
-        target: GroupLocation,
+        location: GroupLocation,
         allowed: u32,
         report: &mut SyncReport,
     ) -> Result<(), DatapathError> {
@@ -179,16 +179,16 @@ impl Datapath {
         }
         let mut value = PublishedValue {
             seed: entry.seed,
-            rows_base: target.rows_base,
+            rows_base: location.rows_base,
             rows_mask: (1 << entry.rows_log2) - 1,
-            tasks_base: target.tasks_base,
-            tasks: target.tasks,
+            tasks_base: location.tasks_base,
+            tasks: location.tasks,
             network: entry.ingress_vni,
             algorithm: entry.algorithm,
             target_port_be: entry.target_port.to_be(),
-            retired: target.retired,
+            retired: location.retired,
             flags: entry.flags | old.map_or(0, |old| old.flags & published::AFFINITY_CHANGED),
-            version: target.version,
+            version: location.version,
             allowed,
         };
         if old == Some(value) {
@@ -207,6 +207,7 @@ impl Datapath {
         Ok(())
     }
 
+    /// Removes the ports that are not in `tables`, and the unused allow lists. Returns the number of ports.
     pub(super) fn withdraw(&mut self, tables: &Tables) -> Result<usize, DatapathError> {
         let desired: BTreeSet<PublishedKey> = keyed_ports(tables).into_iter().map(|(key, _)| key).collect();
         let actual = self.maps.published.actual.keys();

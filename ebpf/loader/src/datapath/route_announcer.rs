@@ -13,7 +13,7 @@ use skep_ebpf_common::{
 use super::{Datapath, DatapathError, FlowTables};
 use crate::core::flow_routes::{ROUTE_TTL_S, Service, is_expired, route_key};
 use crate::io::packet_socket::PacketSocket;
-use crate::io::raw_map::{RawMap, bytes, from_bytes};
+use crate::io::raw_map::{RawMap, bytes};
 
 /// Frames are sent in bursts of this size, so that they do not overflow the queues on their path.
 const BURST_SIZE: usize = 64;
@@ -26,10 +26,10 @@ pub struct FlowRoutes {
     node: u32,
     opened_at: Duration,
     flows: FlowTables,
-    published: RawMap,
-    tasks: RawMap,
-    marks: RawMap,
-    routes: RawMap,
+    published: RawMap<PublishedKey, PublishedValue>,
+    tasks: RawMap<u32, TaskValue>,
+    marks: RawMap<u32, u32>,
+    routes: RawMap<RouteKey, RouteValue>,
     socket: PacketSocket,
 }
 
@@ -39,19 +39,14 @@ impl Datapath {
     /// # Errors
     /// When a pinned map or the socket cannot be opened.
     pub fn flow_routes(&self) -> Result<FlowRoutes, DatapathError> {
-        let open = |name, key, value| RawMap::open(&self.pins.join(name), key, value);
         Ok(FlowRoutes {
             node: self.config.node_index,
             opened_at: Self::now()?,
             flows: self.flow_tables()?,
-            published: open(
-                "PUBLISHED",
-                size_of::<PublishedKey>(),
-                size_of::<PublishedValue>(),
-            )?,
-            tasks: open("TASKS", size_of::<u32>(), size_of::<TaskValue>())?,
-            marks: open("MARKS", size_of::<u32>(), size_of::<u32>())?,
-            routes: open("ROUTES", size_of::<RouteKey>(), size_of::<RouteValue>())?,
+            published: RawMap::open(&self.pins, "PUBLISHED")?,
+            tasks: RawMap::open(&self.pins, "TASKS")?,
+            marks: RawMap::open(&self.pins, "MARKS")?,
+            routes: RawMap::open(&self.pins, "ROUTES")?,
             socket: PacketSocket::open(self.config.host_peer_ifindex).map_err(DatapathError::Announce)?,
         })
     }
@@ -127,7 +122,7 @@ impl FlowRoutes {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let slots = port.tasks_base..port.tasks_base + port.tasks;
-                let tasks = slots.filter_map(|slot| self.tasks.read(&slot).transpose());
+                let tasks = slots.filter_map(|slot| self.tasks.get(&slot).transpose());
                 entry.insert(Service::new(self.node, &tasks.collect::<Result<Vec<_>, _>>()?))
             }
         };
@@ -143,7 +138,7 @@ impl FlowRoutes {
     /// 0 (see `RouteKey::dedicated`).
     fn port(&self, key: RouteKey) -> Result<Option<(PublishedValue, u8)>, DatapathError> {
         for dedicated in [1, 0] {
-            if let Some(port) = self.published.read(&RouteKey { dedicated, ..key }.port())? {
+            if let Some(port) = self.published.get(&RouteKey { dedicated, ..key }.port())? {
                 return Ok(Some((port, dedicated)));
             }
         }
@@ -151,7 +146,7 @@ impl FlowRoutes {
     }
 
     fn mark(&self, node: u32) -> Result<u32, DatapathError> {
-        Ok(self.marks.read(&node)?.unwrap_or(0))
+        Ok(self.marks.get(&node)?.unwrap_or(0))
     }
 
     /// Removes the routes that are no longer announced, and returns their number. `now` is [`Datapath::now`].
@@ -166,17 +161,17 @@ impl FlowRoutes {
         }
         let now_s = now.as_secs() as u32;
         let mut old: Vec<RouteKey> = Vec::new();
-        self.routes.walk(|key, value| {
-            if is_expired(&from_bytes(value), 0, now_s) {
-                old.push(from_bytes(key));
+        self.routes.walk(|key, route| {
+            if is_expired(&route, 0, now_s) {
+                old.push(key);
             }
         })?;
         let mut removed = 0;
         for key in &old {
-            if let Some(route) = self.routes.read::<_, RouteValue>(key)?
+            if let Some(route) = self.routes.get(key)?
                 && is_expired(&route, self.mark(route.node)?, now_s)
             {
-                removed += usize::from(self.routes.remove(bytes(key))?);
+                removed += usize::from(self.routes.remove(key)?);
             }
         }
         Ok(removed)

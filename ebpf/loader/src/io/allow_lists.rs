@@ -5,15 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aya::Ebpf;
-use aya::maps::MapData;
-use aya::maps::lpm_trie::{Key, LpmTrie};
 use ipnet::IpNet;
 use skep_ebpf_common::{AllowedKey, KEY_V6};
 
 use crate::core::map_contents::address;
-use crate::io::typed_map::{MapsError, is_absent, open};
+use crate::io::typed_map::{MapsError, PrefixMap, TypedMap};
 
-const NAME: &str = "ALLOWED";
 /// The number of key bits that precede the address. They hold the set's number.
 const SET_BITS: u32 = 32;
 /// The number of key bits that precede the IPv4 part of an IPv4-mapped address.
@@ -23,7 +20,7 @@ const MAPPED_BITS: u32 = SET_BITS + 96;
 pub type Prefix = (u32, AllowedKey);
 
 pub struct AllowedSets {
-    map: LpmTrie<MapData, AllowedKey, u32>,
+    map: PrefixMap<AllowedKey, u32>,
     /// The sets that are in the kernel, by set number.
     actual: BTreeMap<u32, BTreeSet<Prefix>>,
     /// Maps the contents of each set to its number. The keys have their set number cleared, so that equal
@@ -33,11 +30,9 @@ pub struct AllowedSets {
 
 impl AllowedSets {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
-        let map: LpmTrie<MapData, AllowedKey, u32> = open(object, NAME)?;
+        let map: PrefixMap<AllowedKey, u32> = TypedMap::open(object, "ALLOWED")?;
         let mut actual: BTreeMap<u32, BTreeSet<Prefix>> = BTreeMap::new();
-        for key in map.keys() {
-            let key = key.map_err(|source| MapsError::Read { map: NAME, source })?;
-            let prefix = (key.prefix_len(), key.data());
+        for prefix in map.keys()? {
             actual.entry(prefix.1.set & !KEY_V6).or_default().insert(prefix);
         }
         let unnumbered = |(length, key): &Prefix| {
@@ -66,9 +61,7 @@ impl AllowedSets {
             .find(|number| !self.actual.contains_key(number))
             .unwrap_or(0);
         for prefix in prefixes(number, networks) {
-            self.map
-                .insert(&Key::new(prefix.0, prefix.1), 1, 0)
-                .map_err(|source| MapsError::Write { map: NAME, source })?;
+            self.map.insert(prefix, 1)?;
             // Record each entry at once, so that `prune` removes a partial set after a failure.
             self.actual.entry(number).or_default().insert(prefix);
         }
@@ -81,13 +74,8 @@ impl AllowedSets {
         self.numbers.retain(|_, number| used.contains(number));
         let unused = self.actual.keys().filter(|number| !used.contains(number));
         for number in unused.copied().collect::<Vec<u32>>() {
-            for (length, key) in self.actual.get(&number).into_iter().flatten() {
-                match self.map.remove(&Key::new(*length, *key)) {
-                    Err(source) if !is_absent(&source) => {
-                        return Err(MapsError::Remove { map: NAME, source });
-                    }
-                    _ => {}
-                }
+            for prefix in &self.actual[&number] {
+                self.map.remove(*prefix)?;
             }
             self.actual.remove(&number);
         }

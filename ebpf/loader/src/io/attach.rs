@@ -51,10 +51,8 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
         source,
     })?;
     // The pin keeps the link alive, so the descriptor can be closed.
-    drop(
-        link.pin(&path)
-            .map_err(|source| AttachError::Pin { path, source })?,
-    );
+    link.pin(&path)
+        .map_err(|source| AttachError::Pin { path, source })?;
     Ok(())
 }
 
@@ -121,11 +119,11 @@ pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
 
 /// Detaches the programs of a pin directory, and removes it. Continues after errors and returns them.
 pub fn sweep(pins: &Path) -> Vec<AttachError> {
-    let attachment = match attachments(pins) {
-        Ok(attachment) => attachment,
+    let attachments = match attachments(pins) {
+        Ok(attachments) => attachments,
         Err(error) => return vec![error],
     };
-    let mut errors: Vec<AttachError> = attachment
+    let mut errors: Vec<AttachError> = attachments
         .into_iter()
         .filter_map(|attachment| detach(pins, attachment).err())
         .collect();

@@ -24,7 +24,6 @@ pub enum CgroupError {
     Mounts(#[source] io::Error),
     #[error("no cgroup2 file system is mounted with its root")]
     NoMount,
-
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
     #[error("load program {program}: {}", chain(source))]
@@ -135,10 +134,8 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
         .try_into()
         .map_err(|source| CgroupError::IntoFdLink { program, source })?;
     // The pin keeps the link alive, so the descriptor can be closed.
-    drop(
-        link.pin(&path)
-            .map_err(|source| CgroupError::Pin { path, source })?,
-    );
+    link.pin(&path)
+        .map_err(|source| CgroupError::Pin { path, source })?;
     Ok(())
 }
 

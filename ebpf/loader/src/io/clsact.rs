@@ -1,7 +1,7 @@
 //! Attaches eBPF programs to network interfaces on kernels without tcx (before 6.6), as filters of a clsact
 //! qdisc. `tc filter show` lists them. See `attach.rs` for newer kernels.
 //!
-//! The filters outlive the agent because nobody detaches them. A filter cannot be pinned, so an empty
+//! The filters outlive the agent because it does not detach them. A filter cannot be pinned, so an empty
 //! directory beside the pinned maps records each filter.
 
 use std::path::Path;
@@ -81,17 +81,15 @@ pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<boo
 /// Detaches the program. A missing interface or filter is not an error.
 pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
     let point = attachment.point;
-    if let Some(interface) = interface_name(point)? {
-        match filter(pins, &interface).and_then(Link::detach) {
-            Err(source) if !is_gone(&source) => {
-                return Err(AttachError::Detach {
-                    program: point.program.name(),
-                    interface: interface.into(),
-                    source,
-                });
-            }
-            _ => {}
-        }
+    if let Some(interface) = interface_name(point)?
+        && let Err(source) = filter(pins, &interface).and_then(Link::detach)
+        && !is_gone(&source)
+    {
+        return Err(AttachError::Detach {
+            program: point.program.name(),
+            interface: interface.into(),
+            source,
+        });
     }
     bpffs::remove_directory(&attachment.path(pins))?;
     Ok(())

@@ -4,11 +4,10 @@
 
 use std::path::Path;
 
-use skep_ebpf_common::flow_state::HalfOpen;
-use skep_ebpf_common::flow_state::is_open;
+use skep_ebpf_common::flow_state::{HalfOpen, is_open};
 use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
 
-use crate::io::raw_map::{AddOutcome, RawMap, RawMapError, bytes, from_bytes};
+use crate::io::raw_map::{AddOutcome, RawMap, RawMapError};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
@@ -18,27 +17,9 @@ const BUSY: &str = "HALF_OPEN_BUSY";
 pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
 
 /// One flow table in the kernel.
-#[derive(Debug)]
-pub struct FlowTable {
-    map: RawMap,
-}
+pub type FlowTable = RawMap<FlowKey, FlowValue>;
 
 impl FlowTable {
-    pub fn open(pins: &Path, name: &str) -> Result<Self, RawMapError> {
-        let map = RawMap::open(&pins.join(name), size_of::<FlowKey>(), size_of::<FlowValue>())?;
-        Ok(Self { map })
-    }
-
-    /// Calls `each` for every flow.
-    pub fn walk(&self, mut each: impl FnMut(FlowKey, FlowValue)) -> Result<(), RawMapError> {
-        self.map
-            .walk(|key, value| each(from_bytes(key), from_bytes(value)))
-    }
-
-    fn get(&self, key: &FlowKey) -> Result<Option<FlowValue>, RawMapError> {
-        self.map.read(key)
-    }
-
     /// Removes a flow if it still meets `condition`. The flow may have been reopened since the caller read
     /// it.
     pub fn remove_if(
@@ -49,7 +30,7 @@ impl FlowTable {
         if !self.get(key)?.is_some_and(|value| condition(&value)) {
             return Ok(false);
         }
-        self.map.remove(bytes(key))
+        self.remove(key)
     }
 
     /// Moves a flow to the table of established flows, if the flow is still open and that table has space.
@@ -58,22 +39,18 @@ impl FlowTable {
         let Some(value) = self.get(key)?.filter(is_open) else {
             return Ok(false);
         };
-        let added = established.map.add(bytes(key), bytes(&value))?;
-        Ok(added == AddOutcome::Inserted && self.map.remove(bytes(key))?)
-    }
-
-    pub fn limit(&self) -> u32 {
-        self.map.max_entries()
+        let added = established.add(key, &value)?;
+        Ok(added == AddOutcome::Inserted && self.remove(key)?)
     }
 
     /// Counts the table's entries.
     pub fn usage(&self) -> Result<TableUsage, RawMapError> {
         let mut used = 0;
-        self.map.walk(|_, _| used += 1)?;
+        self.walk(|_, _| used += 1)?;
         Ok(TableUsage {
             used,
-            limit: self.map.max_entries(),
-            bytes: self.map.memory()?,
+            limit: self.max_entries(),
+            bytes: self.memory()?,
         })
     }
 }
@@ -92,23 +69,6 @@ impl HalfOpenTables {
     /// their quota.
     pub fn table_for(&self, key: &FlowKey) -> &FlowTable {
         &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
-    }
-}
-
-/// The map that stores when an insert into the table of established flows last failed.
-#[derive(Debug)]
-pub struct Pressure(RawMap);
-
-impl Pressure {
-    pub fn open(pins: &Path) -> Result<Self, RawMapError> {
-        RawMap::open(&pins.join("PRESSURE"), size_of::<u32>(), size_of::<u32>()).map(Self)
-    }
-
-    /// The time of the last failed insert, in seconds of CLOCK_MONOTONIC. 0 if no insert has failed.
-    pub fn last_s(&self) -> Result<u32, RawMapError> {
-        let mut second = [0; size_of::<u32>()];
-        self.0.get(bytes(&0_u32), &mut second)?;
-        Ok(u32::from_ne_bytes(second))
     }
 }
 
@@ -147,15 +107,14 @@ pub fn copy_from_layout(
             } else {
                 half_open.table_for(key)
             };
-            let key = bytes(key);
             let is_established = name == ESTABLISHED && is_open(value);
             let mut added = AddOutcome::Full;
             if is_established {
-                added = established.map.add(key, bytes(value))?;
+                added = established.add(key, value)?;
                 stats.overflowed += u64::from(added == AddOutcome::Full);
             }
             if added == AddOutcome::Full {
-                added = half_open.map.add(key, bytes(value))?;
+                added = half_open.add(key, value)?;
             }
             match added {
                 AddOutcome::Inserted => stats.flows += 1,

@@ -10,6 +10,8 @@ use std::path::Path;
 use aya::programs::ProgramFd;
 use skep_common::{FileContext, FileError};
 
+use crate::io::bpf_syscall::bpf;
+
 /// Numbers of `enum bpf_cmd` (linux/bpf.h).
 const BPF_OBJ_GET: libc::c_int = 7;
 const BPF_LINK_UPDATE: libc::c_int = 29;
@@ -33,24 +35,6 @@ struct Update {
     old_program: u32,
 }
 
-fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> {
-    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call. The kernel treats
-    // the rest as zero.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_bpf,
-            command,
-            std::ptr::from_mut(attributes),
-            size_of::<T>(),
-        )
-    };
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(result)
-    }
-}
-
 /// Atomically replaces the program of the link pinned at `path`. Returns `false` if the pin or the link's
 /// cgroup no longer exists (ENOLINK).
 ///
@@ -63,7 +47,8 @@ pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, FileError> {
         path: name.as_ptr() as u64,
         ..Get::default()
     };
-    let link = match bpf(BPF_OBJ_GET, &mut get) {
+    // SAFETY: `get` matches the command, and `name` outlives the call.
+    let link = match unsafe { bpf(BPF_OBJ_GET, &mut get) } {
         // SAFETY: the kernel just made this descriptor for us.
         Ok(number) => unsafe { OwnedFd::from_raw_fd(number as libc::c_int) },
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -74,7 +59,8 @@ pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, FileError> {
         new_program: program.as_fd().as_raw_fd() as u32,
         ..Update::default()
     };
-    match bpf(BPF_LINK_UPDATE, &mut update) {
+    // SAFETY: `update` matches the command, and contains no addresses.
+    match unsafe { bpf(BPF_LINK_UPDATE, &mut update) } {
         Ok(_) => Ok(true),
         Err(error) if error.raw_os_error() == Some(libc::ENOLINK) => Ok(false),
         Err(error) => Err(error).on_file("replace the program of pinned link", path),

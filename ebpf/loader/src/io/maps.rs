@@ -1,21 +1,21 @@
-//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses a pinned map if its entries do
-//! not have the expected size ("it was made by another build"). See `ebpf/programs/src/bin/datapath/maps.rs`
-//! for how many entries a map can have.
+//! Opens the eBPF maps as typed tables and caches their contents. Rejects a pinned map if its entries do not
+//! have the expected size ("it was created by another build"). `ebpf/programs/src/bin/datapath/maps.rs` sets
+//! the capacity of each map.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use aya::Ebpf;
+use aya::maps::MapInfo;
 use aya::maps::lpm_trie::Key;
-use aya::maps::{Array, HashMap, MapData, MapInfo, PerCpuArray};
-use aya::{Ebpf, Pod};
 use skep_ebpf_common::*;
 
 use crate::core::map_contents::{Contents, content_maps};
 use crate::io::allow_lists::AllowedSets;
 use crate::io::egress_networks::EgressTable;
 use crate::io::network_set::NetworkSet;
-use crate::io::typed_map::{MapsError, Table, open, remove};
+use crate::io::typed_map::{ArrayMap, HashTable, MapsError, PerCpuCounters, Table, TypedMap};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
 const SIZES: &[(&str, usize, usize)] = &[
@@ -77,11 +77,8 @@ pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 4] = ["DIALED", "ROUTES", "RESOLVED", "POLICY_GENERATION"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
         let target = pins.join(name);
-        for path in older
-            .iter()
-            .map(|pins| pins.join(name))
-            .filter(|path| path.exists())
-        {
+        let paths = older.iter().map(|pins| pins.join(name));
+        for path in paths.filter(|path| path.exists()) {
             let info = MapInfo::from_pin(&path).map_err(|source| MapsError::Open { map: name, source })?;
             if target.exists() || (info.key_size() as usize, info.value_size() as usize) != (key, value) {
                 continue;
@@ -132,139 +129,89 @@ content_maps!(tables);
 /// All maps of the data plane.
 pub struct Maps {
     pub contents: ContentTables,
-    own_underlay: Array<MapData, u32>,
-    metrics_port: Array<MapData, u32>,
-    marks: HashMap<MapData, u32, u32>,
+    own_underlay: ArrayMap<u32>,
+    metrics_port: ArrayMap<u32>,
+    marks: HashTable<u32, u32>,
     pub local_addresses: Table<Address, LocalAddressValue>,
     pub published: Table<PublishedKey, PublishedValue>,
     pub allowed: AllowedSets,
     pub egress_networks: EgressTable,
-    policy_generation: Array<MapData, u32>,
+    policy_generation: ArrayMap<u32>,
     pub denied: NetworkSet,
     pub deny_exempt: NetworkSet,
-    gate: Array<MapData, u32>,
-    own_ports: Array<MapData, u32>,
-    rows: Array<MapData, Row>,
-    tasks: Array<MapData, TaskValue>,
-    drops: PerCpuArray<MapData, u64>,
-    counters: PerCpuArray<MapData, u64>,
+    gate: ArrayMap<u32>,
+    own_ports: ArrayMap<u32>,
+    pub rows: ArrayMap<Row>,
+    pub tasks: ArrayMap<TaskValue>,
+    /// The numbers of dropped packets, indexed by reason.
+    pub drops: PerCpuCounters,
+    /// The numbers of received, passed, redirected and dropped packets.
+    pub counters: PerCpuCounters,
 }
 
 impl Maps {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
         Ok(Self {
             contents: ContentTables::open(object)?,
-            own_underlay: open(object, "OWN_UNDERLAY")?,
-            metrics_port: open(object, "METRICS_PORT")?,
-            marks: open(object, "MARKS")?,
+            own_underlay: TypedMap::open(object, "OWN_UNDERLAY")?,
+            metrics_port: TypedMap::open(object, "METRICS_PORT")?,
+            marks: TypedMap::open(object, "MARKS")?,
             local_addresses: Table::open(object, "LOCAL_ADDRESSES")?,
             published: Table::open(object, "PUBLISHED")?,
             allowed: AllowedSets::open(object)?,
             egress_networks: EgressTable::open(object)?,
-            policy_generation: open(object, "POLICY_GENERATION")?,
+            policy_generation: TypedMap::open(object, "POLICY_GENERATION")?,
             denied: NetworkSet::open(object, "DENIED")?,
             deny_exempt: NetworkSet::open(object, "DENY_EXEMPT")?,
-            gate: open(object, "GATE")?,
-            own_ports: open(object, "OWN_PORTS")?,
-            rows: open(object, "ROWS")?,
-            tasks: open(object, "TASKS")?,
-            drops: open(object, "DROPS")?,
-            counters: open(object, "COUNTERS")?,
+            gate: TypedMap::open(object, "GATE")?,
+            own_ports: TypedMap::open(object, "OWN_PORTS")?,
+            rows: TypedMap::open(object, "ROWS")?,
+            tasks: TypedMap::open(object, "TASKS")?,
+            drops: TypedMap::open(object, "DROPS")?,
+            counters: TypedMap::open(object, "COUNTERS")?,
         })
     }
 
     /// Clears the liveness marks of the nodes that are in the kernel's node table but not in `nodes`. A node
     /// that is not in that table yet keeps its mark.
     pub fn unmark_all_but(&mut self, nodes: &BTreeMap<u32, NodeValue>) -> Result<(), MapsError> {
-        for node in self
-            .contents
-            .nodes
-            .actual
-            .keys()
-            .filter(|node| !nodes.contains_key(node))
-        {
-            remove(&mut self.marks, "MARKS", node)?;
+        let actual = self.contents.nodes.actual.keys();
+        for node in actual.filter(|node| !nodes.contains_key(node)) {
+            self.marks.remove(node)?;
         }
         Ok(())
     }
 
     /// Stores this node's underlay address, in network order. 0 means that it is unknown.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
-        set(&mut self.own_underlay, "OWN_UNDERLAY", 0, &[address_be])
+        self.own_underlay.write(0, &[address_be])
     }
 
     /// Stores the port on which containers may read the node's metrics.
     pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
         let port_be = u32::from(port.unwrap_or(0).to_be());
-        set(&mut self.metrics_port, "METRICS_PORT", 0, &[port_be])
+        self.metrics_port.write(0, &[port_be])
     }
 
     /// Makes the programs evaluate network policy again for all open connections.
     pub fn advance_policy_generation(&mut self) -> Result<(), MapsError> {
-        let map = "POLICY_GENERATION";
-        let generation = self.policy_generation.get(&0, 0);
-        let generation = generation.map_err(|source| MapsError::Read { map, source })?;
-        set(&mut self.policy_generation, map, 0, &[generation.wrapping_add(1)])
-    }
-
-    pub fn write_rows(&mut self, base: u32, rows: &[Row]) -> Result<(), MapsError> {
-        set(&mut self.rows, "ROWS", base, rows)
-    }
-
-    pub fn write_tasks(&mut self, base: u32, tasks: &[TaskValue]) -> Result<(), MapsError> {
-        set(&mut self.tasks, "TASKS", base, tasks)
+        self.policy_generation.increment()
     }
 
     /// Reads a published port's task list, including the records of tasks that were removed.
     pub fn read_tasks(&self, port: &PublishedValue) -> Result<Vec<TaskValue>, MapsError> {
         let slots = port.tasks_base..port.tasks_base + port.records();
-        let tasks: Result<_, _> = slots.map(|slot| self.tasks.get(&slot, 0)).collect();
-        tasks.map_err(|source| MapsError::Read { map: "TASKS", source })
+        slots.map(|slot| self.tasks.get(slot)).collect()
     }
 
     /// Records that no flow uses a substitute (SNAT) client port. Call it only while the flow tables are
     /// empty.
     pub fn begin_without_flows(&mut self) -> Result<(), MapsError> {
-        set(&mut self.own_ports, "OWN_PORTS", 0, &[1])
+        self.own_ports.write(0, &[1])
     }
 
     /// Activates this layout's programs. Until then, they pass packets on to the previous layout's programs.
     pub fn open_gate(&mut self) -> Result<(), MapsError> {
-        set(&mut self.gate, "GATE", 0, &[1])
+        self.gate.write(0, &[1])
     }
-
-    /// Returns the drop counts, indexed by reason and summed over all CPUs.
-    pub fn drops(&self) -> Result<Vec<u64>, MapsError> {
-        sums(&self.drops, "DROPS", DROP_SLOTS)
-    }
-
-    /// Returns the numbers of received, passed, redirected and dropped packets.
-    pub fn counters(&self) -> Result<Vec<u64>, MapsError> {
-        sums(&self.counters, "COUNTERS", COUNTER_SLOTS)
-    }
-}
-
-fn sums(map: &PerCpuArray<MapData, u64>, name: &'static str, slots: u32) -> Result<Vec<u64>, MapsError> {
-    (0..slots)
-        .map(|slot| {
-            let values = map
-                .get(&slot, 0)
-                .map_err(|source| MapsError::Read { map: name, source })?;
-            Ok(values.iter().sum())
-        })
-        .collect()
-}
-
-/// Writes `values` to an array, from the index `base` on.
-fn set<V: Pod>(
-    array: &mut Array<MapData, V>,
-    map: &'static str,
-    base: u32,
-    values: &[V],
-) -> Result<(), MapsError> {
-    for (index, value) in (base..).zip(values) {
-        let written = array.set(index, value, 0);
-        written.map_err(|source| MapsError::Write { map, source })?;
-    }
-    Ok(())
 }

@@ -16,10 +16,11 @@ use skep_common::{FileError, chain};
 
 use crate::io::bpffs;
 
-/// The name prefix of a cached program's pin. The next two prefixes are for the directory that records the
-/// hash, and for temporary map pins.
+/// The name prefix of a cached program's pin.
 const PROGRAM_PREFIX: &str = "program_";
+/// The name prefix of the directory that records the hash.
 const STAMP_PREFIX: &str = "build_";
+/// The name prefix of a map's temporary pin.
 const TEMPORARY_PREFIX: &str = "lent_";
 
 /// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel

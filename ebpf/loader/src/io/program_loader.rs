@@ -16,7 +16,7 @@ use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 use crate::core::btf_fallback::without_global_contexts;
 use crate::core::table_sizes::{half_open_flows, max_routes, sample_buffer_size};
 use crate::io::flows::HALF_OPEN;
-use crate::io::netns::{self, CookieError};
+use crate::io::netns_cookie::{self, CookieError};
 use crate::io::program_cache;
 
 /// The compiled eBPF programs, from `cargo xtask build-ebpf`. In a debug build, this is empty if they have
@@ -120,7 +120,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
     let gated = u32::from(source.gated);
     let moving = u32::from(source.previous_flows.is_some());
-    let cookie = netns::cookie()?;
+    let cookie = netns_cookie::cookie()?;
     let half_open = half_open_flows(source.max_flows);
     // The sample buffer has a minimum size, so an unknown CPU count is harmless.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -295,22 +295,16 @@ fn classifier_mut<'a>(
 
 /// Name, translated size in bytes and verified instructions of each loaded program.
 pub fn sizes(object: &mut Ebpf) -> Result<Vec<(&'static str, u32, u32)>, ObjectError> {
-    let v6 = V6.iter().map(|(name, _)| *name);
-    let mut names: Vec<&str> = Program::ALL
-        .iter()
-        .map(|program| program.name())
-        .chain(v6)
-        .collect();
-    names.retain(|name| classifier_mut(object, name).is_ok_and(|program| program.fd().is_ok()));
-    names
-        .into_iter()
-        .map(|name| {
-            let info = classifier_mut(object, name)?.info().map_err(load_error(name))?;
-            Ok((
-                name,
-                info.size_translated().unwrap_or(0),
-                info.verified_instruction_count().unwrap_or(0),
-            ))
-        })
-        .collect()
+    let v4 = Program::ALL.iter().map(|program| program.name());
+    let mut sizes = Vec::new();
+    for name in v4.chain(V6.iter().map(|(name, _)| *name)) {
+        if let Ok(program) = classifier_mut(object, name)
+            && program.fd().is_ok()
+        {
+            let info = program.info().map_err(load_error(name))?;
+            let instructions = info.verified_instruction_count().unwrap_or(0);
+            sizes.push((name, info.size_translated().unwrap_or(0), instructions));
+        }
+    }
+    Ok(sizes)
 }

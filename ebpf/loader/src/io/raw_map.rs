@@ -1,16 +1,19 @@
-//! Reads and writes pinned hash maps as plain bytes. Reading a whole flow table thus takes only a few system
-//! calls, even if another version of Skep wrote it. Also reads how much kernel memory a map takes.
+//! Reads and writes pinned maps through bpf(2) instead of aya. Also reads how much kernel memory a map takes.
 //!
-//! This needs BPF_MAP_LOOKUP_BATCH (kernel 5.6), which aya does not have.
+//! Scanning a flow table thus takes only a few system calls. This needs BPF_MAP_LOOKUP_BATCH (kernel 5.6),
+//! which aya does not have.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_long};
 use std::io;
+use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
 
 use aya::Pod;
-use aya::maps::{MapData, MapError, MapInfo};
+use aya::maps::{MapData, MapError};
 use skep_common::chain;
+
+use crate::io::bpf_syscall::bpf;
 
 /// Commands of bpf(2) (linux/bpf.h).
 const LOOKUP: c_int = 1;
@@ -44,14 +47,13 @@ pub enum RawMapError {
     Memory { path: PathBuf, source: io::Error },
 }
 
-/// An open map with keys and values of a known number of bytes.
+/// An open map whose keys and values have the sizes of `K` and `V`.
 #[derive(Debug)]
-pub struct RawMap {
+pub struct RawMap<K, V> {
     path: PathBuf,
     data: MapData,
-    key_size: usize,
-    value_size: usize,
     max_entries: u32,
+    types: PhantomData<(K, V)>,
 }
 
 /// The result of [`RawMap::add`].
@@ -86,30 +88,26 @@ struct Batch {
     flags: u64,
 }
 
-impl RawMap {
-    /// Opens a pinned map. Fails if its keys and values do not have the given sizes.
-    pub fn open(path: &Path, key_size: usize, value_size: usize) -> Result<Self, RawMapError> {
+impl<K: Pod, V: Pod> RawMap<K, V> {
+    /// Opens a pinned map. Fails if its keys and values do not have the sizes of `K` and `V`.
+    pub fn open(pins: &Path, name: &str) -> Result<Self, RawMapError> {
+        let path = pins.join(name);
         let failed = |source| RawMapError::Open {
-            path: path.to_path_buf(),
+            path: path.clone(),
             source,
         };
-        let data = MapData::from_pin(path).map_err(failed)?;
-        let info: MapInfo = data.info().map_err(failed)?;
+        let data = MapData::from_pin(&path).map_err(failed)?;
+        let info = data.info().map_err(failed)?;
         let found = (info.key_size(), info.value_size());
-        let needed = (key_size as u32, value_size as u32);
+        let needed = (size_of::<K>() as u32, size_of::<V>() as u32);
         if found != needed {
-            return Err(RawMapError::Size {
-                path: path.to_path_buf(),
-                found,
-                needed,
-            });
+            return Err(RawMapError::Size { path, found, needed });
         }
         Ok(Self {
-            path: path.to_path_buf(),
-            key_size,
-            value_size,
-            max_entries: info.max_entries(),
+            path,
             data,
+            max_entries: info.max_entries(),
+            types: PhantomData,
         })
     }
 
@@ -134,9 +132,12 @@ impl RawMap {
     }
 
     /// Calls `each` for all entries, in no particular order. Concurrent writes may be missed.
-    pub fn walk(&self, mut each: impl FnMut(&[u8], &[u8])) -> Result<(), RawMapError> {
+    pub fn walk(&self, mut each: impl FnMut(K, V)) -> Result<(), RawMapError> {
+        let key_size = size_of::<K>();
+        let value_size = size_of::<V>();
         let mut capacity = BATCH_SIZE;
-        let (mut keys, mut values) = self.buffers(capacity);
+        let mut keys = vec![0_u8; capacity as usize * key_size];
+        let mut values = vec![0_u8; capacity as usize * value_size];
         let mut position: Option<u64> = None;
         loop {
             let mut next = 0_u64;
@@ -152,23 +153,24 @@ impl RawMap {
             };
             // SAFETY: the buffers hold `capacity` keys and values; both positions are 8 bytes, of which hash
             // maps use 4.
-            let result = unsafe { call(LOOKUP_BATCH, &mut batch) };
+            let result = unsafe { bpf(LOOKUP_BATCH, &mut batch) };
             let ended = match result {
-                Ok(()) => false,
+                Ok(_) => false,
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => true,
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) && capacity < MAX_BATCH_SIZE => {
                     capacity *= 4;
-                    (keys, values) = self.buffers(capacity);
+                    keys.resize(capacity as usize * key_size, 0);
+                    values.resize(capacity as usize * value_size, 0);
                     continue;
                 }
                 Err(source) => return Err(self.failed("read", source)),
             };
             let count = batch.count as usize;
-            let keys = keys.chunks_exact(self.key_size);
-            let values = values.chunks_exact(self.value_size);
-            keys.zip(values)
-                .take(count)
-                .for_each(|(key, value)| each(key, value));
+            let keys = keys.chunks_exact(key_size);
+            let values = values.chunks_exact(value_size);
+            for (key, value) in keys.zip(values).take(count) {
+                each(from_bytes(key), from_bytes(value));
+            }
             if ended {
                 return Ok(());
             }
@@ -176,36 +178,21 @@ impl RawMap {
         }
     }
 
-    fn buffers(&self, entries: u32) -> (Vec<u8>, Vec<u8>) {
-        let entries = entries as usize;
-        (
-            vec![0; entries * self.key_size],
-            vec![0; entries * self.value_size],
-        )
-    }
-
-    /// Reads one entry into `value`. Returns `false` if the key is absent.
-    pub fn get(&self, key: &[u8], value: &mut [u8]) -> Result<bool, RawMapError> {
-        assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));
+    /// Reads one entry.
+    pub fn get(&self, key: &K) -> Result<Option<V>, RawMapError> {
+        let mut value = vec![0_u8; size_of::<V>()];
         let mut element = self.element(key, value.as_mut_ptr() as u64, 0);
-        // SAFETY: the key and the value have the map's sizes.
-        self.found("read", unsafe { call(LOOKUP, &mut element) })
-    }
-
-    /// Reads one entry. The types must have the map's sizes.
-    pub fn read<K: Pod, V: Pod>(&self, key: &K) -> Result<Option<V>, RawMapError> {
-        let mut value = vec![0; size_of::<V>()];
-        let exists = self.get(bytes(key), &mut value)?;
+        // SAFETY: `open` has checked that the key and the value have the map's sizes.
+        let exists = self.found("read", unsafe { bpf(LOOKUP, &mut element) })?;
         Ok(exists.then(|| from_bytes(&value)))
     }
 
     /// Writes an entry unless there is one with this key.
-    pub fn add(&self, key: &[u8], value: &[u8]) -> Result<AddOutcome, RawMapError> {
-        assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));
-        let mut element = self.element(key, value.as_ptr() as u64, NOEXIST);
-        // SAFETY: the key and the value have the map's sizes.
-        match unsafe { call(UPDATE, &mut element) } {
-            Ok(()) => Ok(AddOutcome::Inserted),
+    pub fn add(&self, key: &K, value: &V) -> Result<AddOutcome, RawMapError> {
+        let mut element = self.element(key, std::ptr::from_ref(value) as u64, NOEXIST);
+        // SAFETY: `open` has checked that the key and the value have the map's sizes.
+        match unsafe { bpf(UPDATE, &mut element) } {
+            Ok(_) => Ok(AddOutcome::Inserted),
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(AddOutcome::Exists),
             Err(error) if error.raw_os_error() == Some(libc::E2BIG) => Ok(AddOutcome::Full),
             Err(source) => Err(self.failed("write", source)),
@@ -213,26 +200,25 @@ impl RawMap {
     }
 
     /// Removes an entry. Returns `false` if the key is absent.
-    pub fn remove(&self, key: &[u8]) -> Result<bool, RawMapError> {
-        assert_eq!(key.len(), self.key_size);
+    pub fn remove(&self, key: &K) -> Result<bool, RawMapError> {
         let mut element = self.element(key, 0, 0);
-        // SAFETY: the key has the map's key size.
-        self.found("remove from", unsafe { call(DELETE, &mut element) })
+        // SAFETY: `open` has checked that the key has the map's key size.
+        self.found("remove from", unsafe { bpf(DELETE, &mut element) })
     }
 
-    fn element(&self, key: &[u8], value: u64, flags: u64) -> Element {
+    fn element(&self, key: &K, value: u64, flags: u64) -> Element {
         Element {
             map_fd: self.raw_fd() as u32,
             pad: 0,
-            key: key.as_ptr() as u64,
+            key: std::ptr::from_ref(key) as u64,
             value,
             flags,
         }
     }
 
-    fn found(&self, operation: &'static str, result: io::Result<()>) -> Result<bool, RawMapError> {
+    fn found(&self, operation: &'static str, result: io::Result<c_long>) -> Result<bool, RawMapError> {
         match result {
-            Ok(()) => Ok(true),
+            Ok(_) => Ok(true),
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
             Err(source) => Err(self.failed(operation, source)),
         }
@@ -262,24 +248,4 @@ pub fn from_bytes<T: Pod>(bytes: &[u8]) -> T {
     assert_eq!(bytes.len(), size_of::<T>());
     // SAFETY: there are enough bytes, and any bytes are a valid value of plain old data.
     unsafe { bytes.as_ptr().cast::<T>().read_unaligned() }
-}
-
-/// Calls bpf(2).
-///
-/// # Safety
-/// `attributes` must be the beginning of `union bpf_attr` for this command, with valid addresses.
-unsafe fn call<T>(command: c_int, attributes: &mut T) -> io::Result<()> {
-    // SAFETY: the caller guarantees valid attributes, and the size matches them.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_bpf,
-            command,
-            std::ptr::from_mut(attributes),
-            size_of::<T>() as libc::c_uint,
-        )
-    };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
 }

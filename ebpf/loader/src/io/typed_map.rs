@@ -1,11 +1,12 @@
 //! Opens, reads and writes one eBPF map, with errors that name the map. See `maps.rs` for which maps there
 //! are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aya::maps::{HashMap, Map, MapData, MapError};
+use aya::maps::lpm_trie::{Key, LpmTrie};
+use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
 use aya::{Ebpf, Pod};
 use skep_common::chain;
 
@@ -37,32 +38,164 @@ pub enum MapsError {
     Remove { map: &'static str, source: MapError },
 }
 
+/// An aya map with its name, which is added to all errors.
+#[derive(Debug)]
+pub struct TypedMap<M> {
+    name: &'static str,
+    map: M,
+}
+
+pub type HashTable<K, V> = TypedMap<HashMap<MapData, K, V>>;
+/// A longest-prefix-match map. Its methods take a key as a pair of the prefix length in bits and the data.
+pub type PrefixMap<K, V> = TypedMap<LpmTrie<MapData, K, V>>;
+pub type ArrayMap<V> = TypedMap<Array<MapData, V>>;
+pub type PerCpuCounters = TypedMap<PerCpuArray<MapData, u64>>;
+
+impl<M: TryFrom<Map, Error = MapError>> TypedMap<M> {
+    pub fn new(name: &'static str, map: M) -> Self {
+        Self { name, map }
+    }
+
+    /// Takes the map out of a loaded object.
+    pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
+        let map = object.take_map(name).ok_or(MapsError::Missing(name))?;
+        let map = M::try_from(map).map_err(|source| MapsError::Open { map: name, source })?;
+        Ok(Self { name, map })
+    }
+}
+
+impl<M> TypedMap<M> {
+    fn check_read<T>(&self, result: Result<T, MapError>) -> Result<T, MapsError> {
+        let map = self.name;
+        result.map_err(|source| MapsError::Read { map, source })
+    }
+
+    fn check_write(&self, result: Result<(), MapError>) -> Result<(), MapsError> {
+        let map = self.name;
+        result.map_err(|source| MapsError::Write { map, source })
+    }
+
+    fn check_remove(&self, result: Result<(), MapError>) -> Result<(), MapsError> {
+        let map = self.name;
+        match result {
+            Err(source) if !is_absent(&source) => Err(MapsError::Remove { map, source }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<K: Pod, V: Pod> HashTable<K, V> {
+    /// Opens another handle to a pinned map.
+    pub fn open_pinned(pins: &Path, name: &'static str) -> Result<Self, MapsError> {
+        let map: HashMap<MapData, K, V> = MapData::from_pin(pins.join(name))
+            .and_then(|data| Map::HashMap(data).try_into())
+            .map_err(|source| MapsError::Open { map: name, source })?;
+        Ok(Self { name, map })
+    }
+
+    pub fn get(&self, key: &K) -> Result<Option<V>, MapsError> {
+        match self.map.get(key, 0) {
+            Err(error) if is_absent(&error) => Ok(None),
+            result => self.check_read(result).map(Some),
+        }
+    }
+
+    pub fn keys(&self) -> Result<Vec<K>, MapsError> {
+        self.check_read(self.map.keys().collect())
+    }
+
+    pub fn entries(&self) -> Result<Vec<(K, V)>, MapsError> {
+        self.check_read(self.map.iter().collect())
+    }
+
+    pub fn insert(&mut self, key: K, value: V) -> Result<(), MapsError> {
+        let result = self.map.insert(key, value, 0);
+        self.check_write(result)
+    }
+
+    /// Removes an entry. A missing entry is not an error.
+    pub fn remove(&mut self, key: &K) -> Result<(), MapsError> {
+        let result = self.map.remove(key);
+        self.check_remove(result)
+    }
+}
+
+impl<K: Pod + Ord, V: Pod> PrefixMap<K, V> {
+    pub fn keys(&self) -> Result<BTreeSet<(u32, K)>, MapsError> {
+        let pair = |key: Key<K>| (key.prefix_len(), key.data());
+        self.check_read(self.map.keys().map(|key| key.map(pair)).collect())
+    }
+
+    pub fn entries(&self) -> Result<BTreeMap<(u32, K), V>, MapsError> {
+        let pair = |(key, value): (Key<K>, V)| ((key.prefix_len(), key.data()), value);
+        self.check_read(self.map.iter().map(|entry| entry.map(pair)).collect())
+    }
+
+    pub fn insert(&mut self, (length, key): (u32, K), value: V) -> Result<(), MapsError> {
+        let result = self.map.insert(&Key::new(length, key), value, 0);
+        self.check_write(result)
+    }
+
+    /// Removes an entry. A missing entry is not an error.
+    pub fn remove(&mut self, (length, key): (u32, K)) -> Result<(), MapsError> {
+        let result = self.map.remove(&Key::new(length, key));
+        self.check_remove(result)
+    }
+}
+
+impl<V: Pod> ArrayMap<V> {
+    pub fn get(&self, index: u32) -> Result<V, MapsError> {
+        self.check_read(self.map.get(&index, 0))
+    }
+
+    /// Writes `values` to consecutive slots, starting at `base`.
+    pub fn write(&mut self, base: u32, values: &[V]) -> Result<(), MapsError> {
+        for (index, value) in (base..).zip(values) {
+            let result = self.map.set(index, value, 0);
+            self.check_write(result)?;
+        }
+        Ok(())
+    }
+}
+
+impl ArrayMap<u32> {
+    /// Adds 1 to the first slot, wrapping around on overflow.
+    pub fn increment(&mut self) -> Result<(), MapsError> {
+        let next = self.get(0)?.wrapping_add(1);
+        self.write(0, &[next])
+    }
+}
+
+impl PerCpuCounters {
+    /// Returns the first `slots` counters, each summed over all CPUs.
+    pub fn sums(&self, slots: u32) -> Result<Vec<u64>, MapsError> {
+        let sum = |slot: u32| self.map.get(&slot, 0).map(|values| values.iter().sum::<u64>());
+        self.check_read((0..slots).map(sum).collect())
+    }
+}
+
 /// A map that only user space writes, with a cached copy of its contents.
 #[derive(Debug)]
 pub struct Table<K, V> {
-    name: &'static str,
-    map: HashMap<MapData, K, V>,
+    map: HashTable<K, V>,
     pub actual: BTreeMap<K, V>,
 }
 
 impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
-        let map: HashMap<MapData, K, V> = open(object, name)?;
-        let actual = map
-            .iter()
-            .collect::<Result<BTreeMap<K, V>, MapError>>()
-            .map_err(|source| MapsError::Read { map: name, source })?;
-        Ok(Self { name, map, actual })
+        let map: HashTable<K, V> = TypedMap::open(object, name)?;
+        let actual = map.entries()?.into_iter().collect();
+        Ok(Self { map, actual })
     }
 
     pub fn write(&mut self, key: K, value: V) -> Result<(), MapsError> {
-        insert(&mut self.map, self.name, key, value)?;
+        self.map.insert(key, value)?;
         self.actual.insert(key, value);
         Ok(())
     }
 
     pub fn remove(&mut self, key: &K) -> Result<(), MapsError> {
-        remove(&mut self.map, self.name, key)?;
+        self.map.remove(key)?;
         self.actual.remove(key);
         Ok(())
     }
@@ -86,57 +219,10 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     }
 }
 
-/// Opens another handle to a pinned map.
-pub fn open_pinned<K: Pod, V: Pod>(
-    pins: &Path,
-    name: &'static str,
-) -> Result<HashMap<MapData, K, V>, MapsError> {
-    MapData::from_pin(pins.join(name))
-        .and_then(|data| Map::HashMap(data).try_into())
-        .map_err(|source| MapsError::Open { map: name, source })
-}
-
-pub fn insert<K: Pod, V: Pod>(
-    map: &mut HashMap<MapData, K, V>,
-    name: &'static str,
-    key: K,
-    value: V,
-) -> Result<(), MapsError> {
-    map.insert(key, value, 0)
-        .map_err(|source| MapsError::Write { map: name, source })
-}
-
-/// Removes an entry. A missing entry is not an error.
-pub fn remove<K: Pod, V: Pod>(
-    map: &mut HashMap<MapData, K, V>,
-    name: &'static str,
-    key: &K,
-) -> Result<(), MapsError> {
-    match map.remove(key) {
-        Err(source) if !is_absent(&source) => Err(MapsError::Remove { map: name, source }),
-        _ => Ok(()),
-    }
-}
-
-pub fn keys<K: Pod, V: Pod>(map: &HashMap<MapData, K, V>, name: &'static str) -> Result<Vec<K>, MapsError> {
-    map.keys()
-        .collect::<Result<_, MapError>>()
-        .map_err(|source| MapsError::Read { map: name, source })
-}
-
 pub fn is_absent(error: &MapError) -> bool {
     match error {
         MapError::KeyNotFound => true,
         MapError::SyscallError(error) => error.io_error.raw_os_error() == Some(libc::ENOENT),
         _ => false,
     }
-}
-
-pub fn open<M: TryFrom<Map, Error = MapError>>(
-    object: &mut Ebpf,
-    name: &'static str,
-) -> Result<M, MapsError> {
-    let map = object.take_map(name).ok_or(MapsError::Missing(name))?;
-    map.try_into()
-        .map_err(|source| MapsError::Open { map: name, source })
 }

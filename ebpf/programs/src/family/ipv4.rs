@@ -51,7 +51,7 @@ impl Ip for u32 {
         self
     }
 
-    /// Whether the address is valid only within one host (RFC 1122, 3.2.1.3).
+    /// Matches 0.0.0.0/8 and 127.0.0.0/8 (RFC 1122, 3.2.1.3).
     #[inline(always)]
     fn is_host_local(self) -> bool {
         let first = self.to_ne_bytes()[0];
@@ -187,8 +187,8 @@ impl Ip for u32 {
         packet.store(L3 + offset, &to.to_ne_bytes())
     }
 
-    /// Replaces the address, and updates the quoted IP header's checksum. The two changes cancel out in the
-    /// ICMP checksum, so that needs no update.
+    /// Replaces the address, and updates the quoted IP header's checksum. The two changes cancel each other
+    /// out, so the ICMP checksum needs no update.
     #[inline(always)]
     fn replace_quoted<P: Packet>(
         packet: &mut P,

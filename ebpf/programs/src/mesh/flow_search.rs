@@ -24,8 +24,8 @@ pub mod phase {
     pub const OTHER_HISTORY: u8 = 5;
     /// The flow is new. The first node of the row that can accept the flow opens it.
     pub const OPEN: u8 = 6;
-    /// Like `OPEN`, but for nodes whose agent is down. Their tasks are probably running, but no agent would
-    /// report it if they failed.
+    /// Like `OPEN`, but for nodes whose agent is down. Their tasks are probably running, but a failure
+    /// would go unreported.
     pub const OPEN_SILENT: u8 = 7;
     /// No node of the row accepted the flow. The row's first node now chooses a task from its own task list,
     /// which may be newer than the entry node's.

@@ -141,7 +141,7 @@ fn a_hand_over_loses_nothing_in_either_direction() {
     let (mut client, mut task) = connect(&lab, ADDRESS);
     // The nodes learn of the new active node one at a time, and the client last. Traffic must flow at every
     // step.
-    let until = Datapath::monotonic_ns().expect("a clock") + LEASE.as_nanos() as u64;
+    let until = (Datapath::now().expect("a clock") + LEASE).as_nanos() as u64;
     for at in [2, 0, 1] {
         let own = (at == 2).then_some(until);
         let mut liveness = lab.nodes[at].liveness();

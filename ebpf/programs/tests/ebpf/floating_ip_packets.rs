@@ -133,7 +133,7 @@ fn tunnel(lab: &Lab, node: u32) -> Verdict {
 }
 
 fn set_active_node(lab: &mut Lab, node: Option<u32>, until: Option<Duration>) {
-    let now = Datapath::monotonic_ns().expect("a clock");
+    let now = Datapath::now().expect("a clock").as_nanos() as u64;
     let until = until.map(|lease| now + lease.as_nanos() as u64);
     let mut liveness = lab.nodes[0].liveness();
     liveness

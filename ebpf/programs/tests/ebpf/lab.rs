@@ -393,7 +393,7 @@ impl Lab {
 
     /// Notifies all nodes that `node` (counted from 0) holds the address for the time `lease`.
     pub fn hold(&mut self, address: Ipv4Addr, node: usize, lease: Duration) {
-        let until = Datapath::monotonic_ns().expect("a clock") + lease.as_nanos() as u64;
+        let until = (Datapath::now().expect("a clock") + lease).as_nanos() as u64;
         let active_node = self.nodes[node].index;
         for (at, other) in self.nodes.iter_mut().enumerate() {
             let own = (at == node).then_some(until);

@@ -255,7 +255,7 @@ fn a_map_of_another_build_is_refused() {
     let config = lab.nodes[0].config.clone();
     let error = lab.nodes[0]
         .space
-        .run(|| Datapath::open(config))
+        .run(|| Datapath::open(config, kernel_hook()))
         .expect_err("another size");
     assert!(error.to_string().contains("NODES"), "{error}");
     std::fs::rename(pins.join("NODES"), pins.join("NETWORKS")).expect("rename");

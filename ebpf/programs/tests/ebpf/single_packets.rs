@@ -546,7 +546,7 @@ fn truncated_packets_change_nothing_and_are_counted() {
 }
 
 /// A program's load time grows with the number of instructions that the verifier processes.
-/// `src/bin/datapath/global.rs` helps to reduce it.
+/// `src/bin/datapath/global_functions.rs` helps to reduce it.
 #[test]
 fn programs_stay_small() {
     let mut lab = lab();

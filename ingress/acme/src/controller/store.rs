@@ -14,8 +14,8 @@ use skep_orchestrator::state::ClusterState;
 use crate::core::dns_record::{DNS_RECORD_LABEL, DnsRecord, StoredRecord};
 use crate::core::inventory::{ACME_LABEL, Order, PROGRESS_LABEL};
 use crate::core::names::{Names, object_name, title};
+use crate::core::order_action::PendingChallenge;
 use crate::core::order_progress::Progress;
-use crate::core::order_status::PendingChallenge;
 use crate::core::settings::Server;
 
 pub struct CertificateStore {
@@ -27,6 +27,10 @@ type StoreResult = Result<(), ControlError>;
 impl CertificateStore {
     pub fn new(manager: Arc<Manager>) -> CertificateStore {
         CertificateStore { manager }
+    }
+
+    async fn propose(&self, change: Change) -> StoreResult {
+        self.manager.propose_as_leader(change).await.map(drop)
     }
 
     async fn create<const N: usize>(
@@ -47,15 +51,11 @@ impl CertificateStore {
                 templating: None,
             },
         };
-        match self
-            .manager
-            .propose_as_leader(Change::CreatePayload(change))
-            .await
-        {
+        match self.propose(Change::CreatePayload(change)).await {
             // The name is derived from the content, so the same object is already stored: by another leader,
             // or by an attempt whose response was lost.
             Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
-            done => done.map(drop),
+            result => result,
         }
     }
 
@@ -75,10 +75,7 @@ impl CertificateStore {
             kind: kind.into(),
             id: id.clone(),
         };
-        self.manager
-            .propose_as_leader(Change::RemovePayload(change))
-            .await
-            .map(drop)
+        self.propose(Change::RemovePayload(change)).await
     }
 
     /// Stores an order before it is sent to the ACME server. There is at most one order per set of names.
@@ -88,28 +85,28 @@ impl CertificateStore {
         let labels = [
             (ORDER_LABEL, title.as_str()),
             (ACME_LABEL, &progress.server),
-            (PROGRESS_LABEL, &progress_json(progress)),
+            (PROGRESS_LABEL, &json!(progress).to_string()),
         ];
         self.create(PayloadKind::Secret, name, key, labels).await
     }
 
-    /// Stores an order's progress. Fails if another leader has changed the order meanwhile.
+    /// Stores an order's progress if it has changed. Fails if another leader has changed the order meanwhile.
     pub async fn save_progress(&self, order: &Order, progress: &Progress) -> StoreResult {
+        if *progress == order.progress {
+            return Ok(());
+        }
         let mut spec = order.spec.clone();
         // Leave out the secret's data. It cannot change, and need not be written to the Raft log again.
         spec.data = Bytes::new();
         spec.labels
-            .insert(PROGRESS_LABEL.to_string(), progress_json(progress));
+            .insert(PROGRESS_LABEL.to_string(), json!(progress).to_string());
         let change = UpdatePayload {
             kind: PayloadKind::Secret.into(),
             id: order.id.clone(),
             version: order.version,
             spec,
         };
-        self.manager
-            .propose_as_leader(Change::UpdatePayload(change))
-            .await
-            .map(drop)
+        self.propose(Change::UpdatePayload(change)).await
     }
 
     pub async fn publish_challenge(&self, server: &str, challenge: &PendingChallenge) -> StoreResult {
@@ -143,10 +140,7 @@ impl CertificateStore {
             version: stored.version,
             spec,
         };
-        self.manager
-            .propose_as_leader(Change::UpdatePayload(change))
-            .await
-            .map(drop)
+        self.propose(Change::UpdatePayload(change)).await
     }
 
     pub async fn save_certificate(&self, names: &Names, pem: String, server: &str) -> StoreResult {
@@ -154,10 +148,6 @@ impl CertificateStore {
         let name = object_name("gateway", &title, pem.as_bytes());
         let labels = [(CERTIFICATE_LABEL, title.as_str()), (ACME_LABEL, server)];
         self.create(PayloadKind::Secret, name, pem, labels).await
-    }
-
-    pub fn account(&self, state: &ClusterState, server: &Server) -> Option<Bytes> {
-        account(state, &server.url).map(|secret| secret.spec.data.clone())
     }
 
     pub async fn save_account(&self, server: &Server, account: String) -> StoreResult {
@@ -168,36 +158,16 @@ impl CertificateStore {
     }
 
     pub async fn remove_account(&self, state: &ClusterState, server: &str) -> StoreResult {
-        match account(state, server) {
-            Some(secret) => {
-                self.remove(
-                    state,
-                    PayloadKind::Secret,
-                    &secret.id,
-                    "the server does not know this account",
-                )
-                .await
-            }
-            None => Ok(()),
-        }
+        let Some(secret) = account(state, server) else {
+            return Ok(());
+        };
+        let reason = "the server does not know this account";
+        self.remove(state, PayloadKind::Secret, &secret.id, reason).await
     }
 }
 
-fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a Payload> {
-    let matches_server = |secret: &&Arc<Payload>| {
-        secret
-            .spec
-            .labels
-            .get(ACCOUNT_LABEL)
-            .is_some_and(|url| url == server)
-    };
-    state
-        .secrets
-        .values()
-        .find(matches_server)
-        .map(|secret| &**secret)
-}
-
-fn progress_json(progress: &Progress) -> String {
-    json!(progress).to_string()
+/// Returns the secret that holds the credentials for the ACME server with this URL.
+pub fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a Payload> {
+    let mut secrets = state.secrets.values().map(|secret| &**secret);
+    secrets.find(|secret| secret.spec.labels.get(ACCOUNT_LABEL).map(String::as_str) == Some(server))
 }

@@ -104,7 +104,7 @@ pub fn desired_certificates(table: &Table, dns: &DnsChallenges) -> Vec<DesiredCe
         };
         let requested = stacks.entry(owner).or_default();
         requested.routed.extend(tls_hosts.routed);
-        if tls_hosts.is_one {
+        if tls_hosts.shares_certificate {
             requested.sets.push(tls_hosts.names.into_iter().collect());
         } else {
             requested
@@ -136,14 +136,10 @@ fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertifica
             .sets
             .iter()
             .map(|set| set.iter().filter(is_own).cloned().collect());
-        certificates.extend(
-            disjoint_sets(own.collect())
-                .into_iter()
-                .map(|names| DesiredCertificate {
-                    names,
-                    owners: BTreeSet::from([stack.clone()]),
-                }),
-        );
+        for names in disjoint_sets(own.collect()) {
+            let owners = BTreeSet::from([stack.clone()]);
+            certificates.push(DesiredCertificate { names, owners });
+        }
     }
     let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
     certificates.extend(shared.map(|(name, owners)| DesiredCertificate {
@@ -167,7 +163,8 @@ fn owners(stacks: &BTreeMap<String, StackNames>) -> BTreeMap<&str, BTreeSet<Stri
     owners
 }
 
-/// Removes overlaps between the sets, because two routers may want the same name.
+/// Removes overlaps between the sets, because two routers may want the same name. The largest set keeps the
+/// name. Also splits sets of more than [`MAX_NAMES`].
 fn disjoint_sets(mut requested: Vec<Names>) -> Vec<Names> {
     requested.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
     let mut taken = Names::new();

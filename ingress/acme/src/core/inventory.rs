@@ -63,7 +63,8 @@ impl Inventory {
         NameIndex(all)
     }
 
-    fn readable(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
+    /// Returns the certificates that can be parsed.
+    pub(crate) fn readable(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let stored = self.certificates.iter();
         stored.filter_map(|stored| Some((stored, stored.parsed.as_deref().ok()?)))
     }
@@ -140,12 +141,18 @@ pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory
     for secret in state.secrets.values() {
         let labels = &secret.spec.labels;
         if let Some(title) = labels.get(CERTIFICATE_LABEL) {
-            let read = cache
+            let parsed = cache
                 .entry(secret.id.clone())
                 .or_insert_with(|| read(&secret.spec.data).map(Arc::new));
-            inventory
-                .certificates
-                .push(stored_certificate(secret, title, read.clone()));
+            inventory.certificates.push(StoredCertificate {
+                id: secret.id.clone(),
+                name: secret.spec.name.clone(),
+                title: title.clone(),
+                version: secret.meta.version,
+                created_at: created_at_s(secret),
+                acme: labels.get(ACME_LABEL).cloned(),
+                parsed: parsed.clone(),
+            });
         } else if let Some(title) = labels.get(ORDER_LABEL) {
             let progress = labels.get(PROGRESS_LABEL).map(String::as_str).unwrap_or_default();
             inventory.orders.push(Order {
@@ -157,13 +164,11 @@ pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory
             });
         }
     }
-    // Only configs that Skep created count. Users manage their own configs.
-    let configs = state
-        .configs
-        .values()
-        .filter(|config| config.spec.labels.contains_key(ACME_LABEL));
-    for config in configs {
-        if let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL) {
+    for config in state.configs.values() {
+        // Only configs that Skep created count. Users manage their own configs.
+        if config.spec.labels.contains_key(ACME_LABEL)
+            && let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL)
+        {
             inventory.challenge_responses.push(ChallengeResponse {
                 id: config.id.clone(),
                 version: config.meta.version,
@@ -180,23 +185,11 @@ fn stored_record(config: &Payload) -> Option<StoredRecord> {
         record: serde_json::from_str(config.spec.labels.get(DNS_RECORD_LABEL)?).ok()?,
         id: config.id.clone(),
         version: config.meta.version,
-        created_at: config.meta.created_at.div_euclid(1_000_000_000),
+        created_at: created_at_s(config),
         spec: config.spec.clone(),
     })
 }
 
-fn stored_certificate(
-    secret: &Payload,
-    title: &str,
-    parsed: Result<Arc<Certificate>, CertificateError>,
-) -> StoredCertificate {
-    StoredCertificate {
-        id: secret.id.clone(),
-        name: secret.spec.name.clone(),
-        title: title.to_string(),
-        version: secret.meta.version,
-        created_at: secret.meta.created_at.div_euclid(1_000_000_000),
-        acme: secret.spec.labels.get(ACME_LABEL).cloned(),
-        parsed,
-    }
+fn created_at_s(payload: &Payload) -> i64 {
+    payload.meta.created_at.div_euclid(1_000_000_000)
 }

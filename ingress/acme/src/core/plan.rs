@@ -18,6 +18,7 @@ use super::settings::is_staging;
 /// The max number of certificates for which one reconcile pass requests renewal info.
 const MAX_RENEWAL_QUERIES: usize = 5;
 
+#[derive(Clone, Copy)]
 pub struct PlanInput<'a> {
     /// The current time, in Unix seconds.
     pub now: i64,
@@ -56,40 +57,31 @@ pub enum Step<'a> {
     },
     /// Continue an order that has been placed.
     Advance { order: &'a Order },
-    /// Ask the server when to renew.
-    QueryRenewal {
-        secret: &'a SecretOrConfigId,
-        certificate: &'a str,
-    },
+    /// Query the server for the renewal window of a certificate.
+    QueryRenewal { secret: &'a SecretOrConfigId, certificate: &'a str },
 }
 
 pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
-    let planner = Planner::new(input);
+    let planner = Planner::new(*input);
     let (active, abandoned) = planner.partition_orders();
-    let secret = PayloadKind::Secret;
-    let config = PayloadKind::Config;
+    let inventory = input.inventory;
     let mut steps: Vec<Step<'a>> = Vec::new();
     let mut remove = |kind, id: &'a SecretOrConfigId, reason| steps.push(Step::Remove { kind, id, reason });
     for order in abandoned {
-        remove(secret, &order.id, "it is not needed any more");
+        remove(PayloadKind::Secret, &order.id, "it is not needed any more");
     }
     let in_flight = || active.iter().filter(|order| order.progress.is_in_flight());
     let pending_names: BTreeSet<&String> = in_flight().flat_map(|order| &order.names).collect();
-    for response in input
-        .inventory
-        .challenge_responses
-        .iter()
-        .filter(|response| !pending_names.contains(&response.domain))
-    {
-        remove(config, &response.id, "its order has ended");
+    for response in &inventory.challenge_responses {
+        if !pending_names.contains(&response.domain) {
+            remove(PayloadKind::Config, &response.id, "its order has ended");
+        }
     }
-    for stored in input
-        .inventory
-        .certificates
-        .iter()
-        .filter(|stored| planner.is_obsolete(stored))
-    {
-        remove(secret, &stored.id, "another one took its place, or it expired");
+    for stored in &inventory.certificates {
+        if planner.is_obsolete(stored) {
+            let reason = "another one took its place, or it expired";
+            remove(PayloadKind::Secret, &stored.id, reason);
+        }
     }
     steps.extend(in_flight().map(|order| Step::Advance { order }));
     let mut due = Vec::new();
@@ -101,14 +93,16 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
             due.push((order.names.clone(), Some(*order)));
         }
     }
-    due.extend(planner.unordered(&active).into_iter().map(|names| (names, None)));
+    for names in planner.sets_without_order(&active) {
+        due.push((names, None));
+    }
     steps.extend(planner.admitted_steps(due));
     steps.extend(planner.renewal_queries().take(MAX_RENEWAL_QUERIES));
     steps
 }
 
-struct Planner<'s, 'a> {
-    input: &'s PlanInput<'a>,
+struct Planner<'a> {
+    input: PlanInput<'a>,
     certificates: NameIndex<'a>,
     /// Secret ids of the certificates that cover a desired name.
     in_use: BTreeSet<&'a str>,
@@ -116,30 +110,23 @@ struct Planner<'s, 'a> {
     desired_index: BTreeMap<&'a str, usize>,
 }
 
-impl<'s, 'a> Planner<'s, 'a> {
-    fn new(input: &'s PlanInput<'a>) -> Planner<'s, 'a> {
-        let mut planner = Planner {
-            input,
-            certificates: input.inventory.by_name(),
-            in_use: BTreeSet::new(),
-            desired_index: BTreeMap::new(),
-        };
+impl<'a> Planner<'a> {
+    fn new(input: PlanInput<'a>) -> Planner<'a> {
+        let certificates = input.inventory.by_name();
+        let mut in_use = BTreeSet::new();
+        let mut desired_index = BTreeMap::new();
         for (position, desired) in input.desired.iter().enumerate() {
-            planner
-                .desired_index
-                .extend(desired.names.iter().map(|name| (name.as_str(), position)));
+            for name in &desired.names {
+                desired_index.insert(name.as_str(), position);
+                in_use.extend(certificates.covering(name).map(|(stored, _)| stored.id.as_str()));
+            }
         }
-        let desired_names = input.desired.iter().flat_map(|desired| &desired.names);
-        planner.in_use = desired_names
-            .flat_map(|name| planner.covering(name))
-            .map(|stored| stored.id.as_str())
-            .collect();
-        planner
-    }
-
-    /// Returns the certificates that cover a name, including those that are not currently valid.
-    fn covering(&self, name: &str) -> impl Iterator<Item = &'a StoredCertificate> + use<'a> {
-        self.certificates.covering(name).map(|(stored, _)| stored)
+        Planner {
+            input,
+            certificates,
+            in_use,
+            desired_index,
+        }
     }
 
     /// Whether a certificate must be ordered now for a desired name.
@@ -153,7 +140,7 @@ impl<'s, 'a> Planner<'s, 'a> {
 
     /// The sets of names that need a new order. Names that are already in one of `orders` are omitted, so
     /// that they do not delay the other names.
-    fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
+    fn sets_without_order(&self, orders: &[&Order]) -> Vec<Names> {
         let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
         let sets = self.input.desired.iter().map(|desired| -> Names {
             let is_free = |name: &&String| !taken.contains(name) && !self.has_user_certificate(name);
@@ -166,28 +153,24 @@ impl<'s, 'a> Planner<'s, 'a> {
     /// Returns the steps for the orders in `due` that the rate limit allows now. Each entry of `due` is a set
     /// of names, with its stored order if there is one.
     fn admitted_steps(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
-        let PlanInput {
-            now,
-            desired: certificates,
-            attempts: recent_attempts,
-            applied_index: applied,
-            ..
-        } = *self.input;
-        if applied.is_none() {
+        let input = self.input;
+        // Without a gateway, validation would fail.
+        if input.applied_index.is_none() {
             return Vec::new();
         }
+        let had_certificate = |name: &String| self.certificates.covering(name).next().is_some();
         let waiting = due.into_iter().filter_map(|(names, order)| {
-            let desired = &certificates[*self.desired_index.get(names.first()?.as_str())?];
+            let desired = &input.desired[*self.desired_index.get(names.first()?.as_str())?];
             Some(Candidate {
                 owners: &desired.owners,
                 failures: order.map_or(0, |order| order.progress.failures),
-                is_renewal: names.iter().all(|name| self.covering(name).next().is_some()),
+                is_renewal: names.iter().all(had_certificate),
                 is_stored: order.is_some(),
                 value: (names, order),
             })
         });
         let has_failed = |tried: &Attempt| tried.names.iter().any(|name| self.is_missing(name));
-        let chosen = admit(waiting.collect(), recent_attempts, has_failed, now).into_iter();
+        let chosen = admit(waiting.collect(), input.attempts, has_failed, input.now).into_iter();
         let steps = chosen.map(|(owner, (names, order))| match order {
             Some(order) => Step::Place {
                 order,
@@ -201,8 +184,9 @@ impl<'s, 'a> Planner<'s, 'a> {
 
     /// Whether a valid certificate that satisfies `predicate` covers the name.
     fn is_covered(&self, name: &str, predicate: impl Fn(&StoredCertificate) -> bool) -> bool {
-        self.covering(name)
-            .any(|stored| self.is_valid(stored) && predicate(stored))
+        self.certificates
+            .covering(name)
+            .any(|(stored, _)| self.is_valid(stored) && predicate(stored))
     }
 
     /// Whether the certificate is valid. Certificates of a staging server count only while the swarm orders
@@ -252,31 +236,23 @@ impl<'s, 'a> Planner<'s, 'a> {
     /// needed only if all its names also belong to the same desired certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let index_of = |name: &String| self.desired_index.get(name.as_str());
-        let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
-        let first = order.names.first().and_then(index_of);
-        let is_within = || {
-            order
-                .names
-                .iter()
-                .all(|name| index_of(name) == first && !self.has_user_certificate(name))
+        let is_name_needed = |name: &String| {
+            index_of(name).is_some() && (self.is_missing(name) || self.may_be_renewing(order, name))
         };
-        order
-            .names
-            .iter()
-            .any(|name| index_of(name).is_some() && is_open(name))
-            && (order.progress.is_in_flight() || is_within())
+        let first = order.names.first().and_then(index_of);
+        let belongs_to_first = |name: &String| index_of(name) == first && !self.has_user_certificate(name);
+        order.names.iter().any(is_name_needed)
+            && (order.progress.is_in_flight() || order.names.iter().all(belongs_to_first))
     }
 
     /// Whether the order may be an early renewal that the server requested. A new leader cannot know that
     /// until it has queried the server, so it keeps the order.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
+            let certificate = stored.parsed.as_deref();
             stored.version < order.version
                 && stored.acme.as_deref() == self.input.server
-                && stored
-                    .parsed
-                    .as_ref()
-                    .is_ok_and(|certificate| !certificate.id.is_empty())
+                && certificate.is_ok_and(|certificate| !certificate.id.is_empty())
                 && !self.input.renewals.contains_key(&stored.id)
         };
         !self.is_covered(name, |stored| self.is_fresh(stored) && !is_unqueried(stored))
@@ -288,18 +264,16 @@ impl<'s, 'a> Planner<'s, 'a> {
         let (Some(_), Ok(certificate)) = (&stored.acme, &stored.parsed) else {
             return false;
         };
-        let is_distributed = |other: &StoredCertificate| {
-            self.input
-                .applied_index
-                .is_none_or(|applied| applied >= other.version)
+        let applied_index = self.input.applied_index;
+        let is_better = |other: &StoredCertificate| {
+            rank(other) > rank(stored) && applied_index.is_none_or(|applied| applied >= other.version)
         };
-        let is_better = |other: &StoredCertificate| rank(other) > rank(stored) && is_distributed(other);
         let is_replaced = certificate
             .names
             .iter()
             .all(|name| self.is_covered(name, is_better));
         let has_expired = self.input.now >= certificate.not_after;
-        is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
+        is_replaced || (has_expired && !self.in_use.contains(stored.id.as_str()))
     }
 
     /// Returns the certificates that the current ACME server issued. The server has renewal info only for
@@ -307,12 +281,9 @@ impl<'s, 'a> Planner<'s, 'a> {
     fn issued_by_server(&self) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
         let server = self.input.server;
         let inventory = self.input.inventory;
-        let issued = inventory
-            .certificates
-            .iter()
-            .filter(move |stored| server.is_some() && stored.acme.as_deref() == server);
-        let read = issued.filter_map(|stored| Some((stored, stored.parsed.as_deref().ok()?)));
-        read.filter(|(_, certificate)| !certificate.id.is_empty())
+        inventory.readable().filter(move |(stored, certificate)| {
+            server.is_some() && stored.acme.as_deref() == server && !certificate.id.is_empty()
+        })
     }
 
     /// Returns the id of the certificate that an order for these names would renew.
@@ -324,9 +295,9 @@ impl<'s, 'a> Planner<'s, 'a> {
         last.map(|(_, old)| old.id.as_str())
     }
 
-    /// Queries for the certificates whose renewal info is missing or stale.
+    /// Returns a query for each certificate in use whose renewal info is missing or stale.
     fn renewal_queries(&self) -> impl Iterator<Item = Step<'a>> {
-        let PlanInput { now, renewals, .. } = *self.input;
+        let PlanInput { now, renewals, .. } = self.input;
         let is_due = move |stored: &StoredCertificate| {
             renewals
                 .get(&stored.id)

@@ -8,10 +8,12 @@ use super::domain_sets::DesiredCertificate;
 use super::inventory::{IMPORTED, Inventory};
 use super::names::Names;
 
-/// The short-term limit, as (max orders, window in seconds).
-const BURST_LIMIT: (usize, i64) = (20, 60);
-/// The long-term limit, as (max orders, window in seconds). Let's Encrypt allows 300 in three hours.
-const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
+/// The max number of orders within [`BURST_WINDOW_S`].
+const BURST_LIMIT: usize = 20;
+const BURST_WINDOW_S: i64 = 60;
+/// The max number of orders within [`SUSTAINED_WINDOW_S`]. Let's Encrypt allows 300.
+const SUSTAINED_LIMIT: usize = 250;
+const SUSTAINED_WINDOW_S: i64 = 3 * 3600;
 /// For every `ORDERS_PER_RESERVE` orders that a stack sends, the stack must leave one order of
 /// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus send at most 200.
 const ORDERS_PER_RESERVE: usize = 4;
@@ -52,28 +54,26 @@ struct Usage {
 
 impl Attempt {
     pub fn is_in_window(&self, now: i64) -> bool {
-        self.at > now - SUSTAINED_LIMIT.1
+        self.at > now - SUSTAINED_WINDOW_S
     }
 }
 
 /// Reconstructs past attempts from the stored state, for a new leader. It finds the last attempt of each
 /// order, and one attempt for each certificate.
 pub fn recover_attempts(inventory: &Inventory, desired: &[DesiredCertificate]) -> Vec<Attempt> {
-    let owners = desired.iter().flat_map(|certificate| {
-        certificate
-            .names
-            .iter()
-            .map(|name| (name, certificate.owners.first()))
-    });
-    let owners: BTreeMap<&String, Option<&String>> = owners.collect();
+    let mut owners: BTreeMap<&String, Option<&String>> = BTreeMap::new();
+    for certificate in desired {
+        let owner = certificate.owners.first();
+        owners.extend(certificate.names.iter().map(|name| (name, owner)));
+    }
     let orders = inventory
         .orders
         .iter()
         .map(|order| (order.progress.tried_at, &order.names));
-    let certificates = inventory.certificates.iter().filter_map(|stored| {
-        stored.acme.as_deref().filter(|acme| *acme != IMPORTED)?;
-        Some((stored.created_at, &stored.parsed.as_deref().ok()?.names))
-    });
+    let certificates = inventory
+        .readable()
+        .filter(|(stored, _)| stored.acme.as_deref().is_some_and(|acme| acme != IMPORTED))
+        .map(|(stored, certificate)| (stored.created_at, &certificate.names));
     let attempts = orders.chain(certificates).map(|(at, names)| Attempt {
         at,
         owner: names
@@ -95,14 +95,14 @@ pub fn admit<'a, T>(
     now: i64,
 ) -> Vec<(&'a str, T)> {
     let mut used: BTreeMap<&str, Usage> = BTreeMap::new();
-    let mut remaining = SUSTAINED_LIMIT.0;
-    let mut burst = BURST_LIMIT.0;
+    let mut remaining = SUSTAINED_LIMIT;
+    let mut burst = BURST_LIMIT;
     for attempt in attempts.iter().filter(|attempt| attempt.is_in_window(now)) {
         let usage = used.entry(&attempt.owner).or_default();
         usage.sent += 1;
         usage.failed += usize::from(has_failed(attempt));
         remaining = remaining.saturating_sub(1);
-        burst = burst.saturating_sub(usize::from(attempt.at > now - BURST_LIMIT.1));
+        burst = burst.saturating_sub(usize::from(attempt.at > now - BURST_WINDOW_S));
     }
     let mut chosen = Vec::new();
     while chosen.len() < burst {
@@ -115,17 +115,16 @@ pub fn admit<'a, T>(
                 .iter()
                 .map(|owner| (used.get(owner.as_str()).copied().unwrap_or_default(), owner));
             let (usage, owner) = owners.filter(|(usage, _)| has_quota(usage)).min()?;
-            Some((
-                (usage, order.failures, !order.is_renewal, !order.is_stored),
-                position,
-                owner,
-            ))
+            let rank = (usage, order.failures, !order.is_renewal, !order.is_stored);
+            Some((rank, position, owner))
         });
         let Some((_, position, owner)) = ranked.min() else {
             break;
         };
         let usage = used.entry(owner).or_default();
-        (usage.sent, usage.failed) = (usage.sent + 1, usage.failed + 1);
+        usage.sent += 1;
+        // An order counts as failed until it has yielded a certificate.
+        usage.failed += 1;
         remaining -= 1;
         chosen.push((owner.as_str(), waiting.remove(position).value));
     }

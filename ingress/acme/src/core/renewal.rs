@@ -22,23 +22,15 @@ pub struct Renewal {
 /// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every
 /// leader computes the same time.
 pub fn renew_at(certificate: &Certificate, window: Option<(i64, i64)>) -> i64 {
-    let Certificate {
-        not_before,
-        not_after,
-        ..
-    } = *certificate;
     match window {
         Some((start, end)) if start <= end => {
             let hash = digest(&SHA256, certificate.id.as_bytes());
-            let spread = hash
-                .as_ref()
-                .iter()
-                .take(4)
-                .fold(0, |sum, byte| sum << 8 | i64::from(*byte));
+            let hash = hash.as_ref();
+            let spread = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);
             let length = i128::from(end) - i128::from(start);
             start + ((length * i128::from(spread)) >> 32) as i64
         }
-        _ => not_before + (not_after - not_before) / 3 * 2,
+        _ => certificate.not_before + (certificate.not_after - certificate.not_before) / 3 * 2,
     }
 }
 

@@ -11,9 +11,7 @@ use skep_orchestrator::state::ClusterState;
 
 use super::dns_challenge::StoredDnsChallenge;
 use super::domain_sets::{DesiredCertificate, desired_certificates, routing_table};
-use super::inventory::{
-    IMPORTED, Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory,
-};
+use super::inventory::{Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory};
 use super::names::title;
 use super::settings::{Policy, is_staging, policy, port_error};
 
@@ -66,29 +64,15 @@ pub struct CertificateRow {
 /// Lists the certificates. `now` is in Unix seconds.
 pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
     let inventory = read_inventory(state, &mut ParseCache::new());
-    match gateway(state) {
-        Some(gateway) => {
-            let desired = routing_table(state, None)
-                .as_ref()
-                .map(|table| desired_certificates(table, &inventory.dns_challenges))
-                .unwrap_or_default();
-            let port_error = port_error(gateway);
-            build_list(
-                &inventory,
-                &desired,
-                &policy(state, gateway),
-                port_error.as_deref(),
-                now,
-            )
-        }
-        None => build_list(
-            &inventory,
-            &[],
-            &Policy::Blocked("the gateway is off".into()),
-            None,
-            now,
-        ),
-    }
+    let Some(gateway) = gateway(state) else {
+        let policy = Policy::Blocked("the gateway is off".into());
+        return build_list(&inventory, &[], &policy, None, now);
+    };
+    let desired = routing_table(state, None)
+        .map(|table| desired_certificates(&table, &inventory.dns_challenges))
+        .unwrap_or_default();
+    let policy = policy(state, gateway);
+    build_list(&inventory, &desired, &policy, port_error(gateway).as_deref(), now)
 }
 
 fn build_list(
@@ -107,17 +91,14 @@ fn build_list(
         }
         Policy::Blocked(reason) => list.error = Some(format!("no certificate is ordered: {reason}")),
     }
-    list.certificates.extend(
-        inventory
-            .certificates
-            .iter()
-            .map(|stored| certificate_row(stored, now)),
-    );
+    for stored in &inventory.certificates {
+        list.certificates.push(certificate_row(stored, now));
+    }
     let by_name = inventory.by_name();
     let open = inventory.orders.iter().filter(|order| !is_done(&by_name, order));
     list.certificates.extend(open.map(order_row));
     let ordered: BTreeSet<&String> = inventory.orders.iter().flat_map(|order| &order.names).collect();
-    let has = |name: &String| {
+    let has_row = |name: &String| {
         ordered.contains(name)
             || by_name
                 .covering(name)
@@ -126,7 +107,7 @@ fn build_list(
     let dns = &inventory.dns_challenges;
     for desired in certificates
         .iter()
-        .filter(|desired| !desired.names.iter().all(has))
+        .filter(|desired| !desired.names.iter().all(has_row))
     {
         let reason = |_| desired.blocker(dns, port_error).unwrap_or(QUEUED_MESSAGE.into());
         list.certificates.push(CertificateRow {
@@ -187,11 +168,7 @@ fn is_done(by_name: &NameIndex<'_>, order: &Order) -> bool {
 }
 
 fn certificate_row(stored: &StoredCertificate, now: i64) -> CertificateRow {
-    let from = match stored.acme.as_deref() {
-        None => "own",
-        Some(IMPORTED) => IMPORTED,
-        Some(server) => server,
-    };
+    let from = stored.acme.as_deref().unwrap_or("own");
     let row = CertificateRow {
         title: stored.title.clone(),
         from: from.to_string(),

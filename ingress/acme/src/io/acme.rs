@@ -1,6 +1,6 @@
 //! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges
 //! (http-01, tls-alpn-01 and dns-01) and renewal times (RFC 9773). Errors quote the server's message. Each
-//! call is one step of an order, and `core/order_status.rs` chooses the next step.
+//! call is one step of an order, and `core/order_action.rs` chooses the next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use skep_manager::Clock;
 use super::http::Http;
 use crate::core::dns_challenge::DnsChallenges;
 use crate::core::names::Names;
-use crate::core::order_status::{OrderFailure, OrderState, PendingChallenge};
+use crate::core::order_action::{OrderFailure, OrderState, PendingChallenge};
 use crate::core::settings::Server;
 
 #[derive(Debug, thiserror::Error)]
@@ -176,24 +176,14 @@ impl Acme {
                 serial: serial.into(),
             });
         }
-        let mut placed = self
-            .account
-            .new_order(&order)
-            .await
-            .map_err(self.error_mapper("order a certificate"));
+        let failed = self.error_mapper("order a certificate");
+        let mut placed = self.account.new_order(&order).await.map_err(&failed);
         // If the server refuses `replaces`, retry without it. Not every server supports renewal info (ARI),
         // and no server lets a certificate be replaced twice.
-        if replaces.is_some()
-            && placed
-                .as_ref()
-                .is_err_and(|error| !error.has_kind(&["rateLimited"]))
-        {
+        let is_rate_limited = |error: &AcmeError| error.has_kind(&["rateLimited"]);
+        if replaces.is_some() && placed.as_ref().is_err_and(|error| !is_rate_limited(error)) {
             let plain = NewOrder::new(&identifiers);
-            placed = self
-                .account
-                .new_order(&plain)
-                .await
-                .map_err(self.error_mapper("order a certificate"));
+            placed = self.account.new_order(&plain).await.map_err(&failed);
         }
         let order = placed?;
         let url = order.url().to_string();
@@ -287,7 +277,7 @@ impl Acme {
         if self.validating.contains(url) {
             return Ok(());
         }
-        let failed = self.error_mapper("have the names proven");
+        let failed = self.error_mapper("request validation");
         let order = self.order(url).await?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -352,10 +342,8 @@ impl Acme {
             Ok((info, retry_after)) => {
                 let window = &info.suggested_window;
                 let window = (window.start.unix_timestamp(), window.end.unix_timestamp());
-                Ok(Some((
-                    window,
-                    i64::try_from(retry_after.as_secs()).unwrap_or(i64::MAX),
-                )))
+                let retry_after_s = i64::try_from(retry_after.as_secs()).unwrap_or(i64::MAX);
+                Ok(Some((window, retry_after_s)))
             }
             Err(instant_acme::Error::Unsupported(_)) => Ok(None),
             Err(error) => Err(self.error_mapper("query when to renew a certificate")(error)),

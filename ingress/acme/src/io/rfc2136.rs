@@ -9,7 +9,7 @@ use hickory_proto::rr::rdata::tsig::TsigError;
 use hickory_proto::rr::{RData, Record};
 use tokio::net::lookup_host;
 
-use super::dns::{DnsClient, DnsError, absolute, exchange_by_tcp};
+use super::dns_client::{DnsClient, DnsError, absolute, exchange_by_tcp};
 use crate::core::dns_record::{DnsRecord, Operation, TTL_S};
 use crate::core::tsig::TsigKey;
 

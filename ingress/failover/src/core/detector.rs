@@ -94,7 +94,7 @@ struct Latest {
 impl FailureDetector {
     /// Creates the detector. `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(self_index: u32, boot: u64, now: Duration) -> Self {
-        assert_ne!(boot, 0, "0 means that nothing was heard");
+        assert_ne!(boot, 0, "boot ID 0 is reserved for \"nothing received\"");
         Self {
             self_index,
             boot,
@@ -185,11 +185,8 @@ impl FailureDetector {
         if boot != self.boot {
             return None;
         }
-        let at = self
-            .sent
-            .binary_search_by_key(&sequence, |(sent, _)| *sent)
-            .ok()?;
-        let (_, at) = self.sent.get(at)?;
+        let index = self.sent.binary_search_by_key(&sequence, |(sent, _)| *sent);
+        let (_, at) = self.sent.get(index.ok()?)?;
         (now.saturating_sub(*at) <= MAX_ACK_AGE).then_some(*at)
     }
 
@@ -332,18 +329,17 @@ impl FailureDetector {
         }
         let mut voters = 0;
         let mut agreeing = 0;
-        for report in peer
-            .observers
-            .iter()
-            .filter_map(|other| self.report_of(*other, now))
-        {
-            voters += 1;
-            agreeing += usize::from(report.contains(&index));
+        for observer in &peer.observers {
+            if let Some(report) = self.report_of(*observer, now) {
+                voters += 1;
+                agreeing += usize::from(report.contains(&index));
+            }
         }
         // If no observer is reachable, this node is probably isolated itself, so it gives no verdict.
         (voters > 0).then_some(2 * agreeing <= voters)
     }
 
+    /// The observer's list of suspects, or `None` if the observer is unreachable or its list has expired.
     fn report_of(&self, observer: u32, now: Duration) -> Option<&BTreeSet<u32>> {
         let peer = self.peers.get(&observer)?;
         let (report, at) = peer.report.as_ref()?;
@@ -364,9 +360,9 @@ impl FailureDetector {
 
     /// Whether a peer is suspected, or was not seen in the last two rounds.
     pub fn is_quiet(&self, index: u32, now: Duration) -> bool {
-        let rounds =
+        let is_overdue =
             |peer: &PeerState| peer.monitored && now.saturating_sub(peer.last_seen) > INTERVAL * 5 / 2;
-        self.is_suspected(index) || self.peers.get(&index).is_some_and(rounds)
+        self.is_suspected(index) || self.peers.get(&index).is_some_and(is_overdue)
     }
 
     /// How long a peer has responded without interruption. `None` if it does not respond.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::Part;
-use super::message::extensions::MAX_HASHES;
+use super::message::parts::MAX_HASHES;
 
 /// The max number of chunks per list, enough for 7,680 tasks. It bounds the work that one peer can cause on
 /// the probe thread.
@@ -12,7 +12,7 @@ const MAX_CHUNKS: u16 = 64;
 
 /// The lists of ended tasks of this node and of its peers.
 #[derive(Debug, Default)]
-pub struct Withdrawn {
+pub struct EndedTasks {
     generation: u64,
     own: BTreeSet<u64>,
     others: BTreeMap<u32, ReportedTasks>,
@@ -27,7 +27,7 @@ struct ReportedTasks {
     complete: BTreeSet<u64>,
 }
 
-impl Withdrawn {
+impl EndedTasks {
     /// Replaces this node's list. Returns whether it has changed.
     pub fn set(&mut self, own: &BTreeSet<u64>) -> bool {
         let changed = self.own != *own;
@@ -78,14 +78,14 @@ impl Withdrawn {
             reported.chunks.clear();
         }
         reported.chunks.insert(*chunk, hashes.clone());
-        let is_complete = (0..*chunks).all(|chunk| reported.chunks.contains_key(&chunk));
-        let all = || {
-            (0..*chunks)
-                .filter_map(|chunk| reported.chunks.get(&chunk))
-                .flatten()
-        };
-        let complete: BTreeSet<u64> = all().copied().collect();
-        let is_new = is_complete && complete != reported.complete;
+        let mut complete = BTreeSet::new();
+        for chunk in 0..*chunks {
+            let Some(hashes) = reported.chunks.get(&chunk) else {
+                return false;
+            };
+            complete.extend(hashes.iter().copied());
+        }
+        let is_new = complete != reported.complete;
         if is_new {
             reported.complete = complete;
         }
@@ -115,8 +115,8 @@ mod tests {
 
     use super::*;
 
-    fn reported(own: &BTreeSet<u64>) -> Withdrawn {
-        let mut sender = Withdrawn::default();
+    fn reported(own: &BTreeSet<u64>) -> EndedTasks {
+        let mut sender = EndedTasks::default();
         sender.set(own);
         sender
     }
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn new_list_or_restart_replaces_previous_list() {
         let mut sender = reported(&BTreeSet::from([1, 2]));
-        let mut receiver = Withdrawn::default();
+        let mut receiver = EndedTasks::default();
         assert!(receiver.receive(7, 100, &sender.parts()[0]));
         assert!(!receiver.receive(7, 100, &sender.parts()[0]), "nothing new");
         assert_eq!(receiver.others(), BTreeMap::from([(7, BTreeSet::from([1, 2]))]));
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_list_has_a_limited_length() {
-        let mut receiver = Withdrawn::default();
+        let mut receiver = EndedTasks::default();
         let parts = reported(&(0..10_000).collect()).parts();
         assert_eq!(
             parts.iter().filter(|part| receiver.receive(7, 1, part)).count(),
@@ -171,7 +171,7 @@ mod tests {
             let mut parts = reported(&own).parts();
             let middle = order.index(parts.len());
             parts.rotate_left(middle);
-            let mut receiver = Withdrawn::default();
+            let mut receiver = EndedTasks::default();
             let complete = parts.iter().filter(|part| receiver.receive(7, 1, part)).count();
             prop_assert_eq!(complete, usize::from(!own.is_empty()));
             prop_assert_eq!(receiver.others().remove(&7).unwrap_or_default(), own);

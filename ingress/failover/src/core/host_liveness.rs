@@ -81,15 +81,14 @@ impl Hosts {
         let mut changes = Vec::new();
         for (&peer, _) in alive.iter().filter(|(_, alive)| !**alive) {
             let up = self.is_up(peer, now);
-            if up == self.reported_up.contains(&peer) {
-                continue;
-            }
-            if up {
-                self.reported_up.insert(peer);
+            let has_changed = if up {
+                self.reported_up.insert(peer)
             } else {
-                self.reported_up.remove(&peer);
+                self.reported_up.remove(&peer)
+            };
+            if has_changed {
+                changes.push((peer, up));
             }
-            changes.push((peer, up));
         }
         changes
     }

@@ -142,8 +142,8 @@ impl Leases {
 
     /// The holder of each address.
     pub fn statuses(&self) -> BTreeMap<u32, LeaseStatus> {
-        let held = |(index, address): (&u32, &Address)| (*index, address.status());
-        self.addresses.iter().map(held).collect()
+        let status = |(index, address): (&u32, &Address)| (*index, address.status());
+        self.addresses.iter().map(status).collect()
     }
 
     /// The addresses that this node holds.

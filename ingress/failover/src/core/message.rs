@@ -1,5 +1,4 @@
-//! Defines the format and the maximum size of a probe packet. See `message/extensions.rs` for the optional
-//! parts.
+//! Defines the format and the maximum size of a probe packet. See `message/parts.rs` for the optional parts.
 //!
 //! A packet consists of a header, the parts, and an HMAC-SHA256 (32 bytes) over both. Numbers are in network
 //! byte order.
@@ -8,13 +7,13 @@
 //! u64, acknowledged boot u64, acknowledged sequence u64, hold time in microseconds u32. Each part has a kind
 //! (u8), a body length (u16) and a body. Every packet counts as a probe, whatever its parts.
 
-pub mod extensions;
+pub mod parts;
 
 use ring::hmac;
 
-pub use extensions::{Claim, ClaimResponse, Part, Tenure, Verdict};
+pub use parts::{Claim, ClaimResponse, Part, Tenure, Verdict};
 
-use extensions::{Reader, Writer};
+use parts::{Reader, Writer};
 
 /// "SKP" and the version of the format. A node ignores versions it does not know.
 const MAGIC: [u8; 4] = *b"SKP\x02";

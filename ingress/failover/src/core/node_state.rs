@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::detector::{FailureDetector, INTERVAL};
-use super::ended_tasks::Withdrawn;
+use super::ended_tasks::EndedTasks;
 use super::lease::{Context, Environment, Leases};
 use super::lease_status::LeaseStatus;
-use super::message::extensions::MAX_NODES;
+use super::message::parts::MAX_NODES;
 use super::message::{MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
 use super::probe_spec::ProbeSpec;
@@ -42,7 +42,7 @@ pub enum Event {
 pub struct Node {
     detector: FailureDetector,
     leases: Leases,
-    withdrawn: Withdrawn,
+    ended_tasks: EndedTasks,
     marks: BTreeMap<u32, bool>,
     /// The last announced term of each address that this node holds.
     announced: BTreeMap<u32, u64>,
@@ -60,7 +60,7 @@ impl Node {
         Self {
             detector: FailureDetector::new(index, boot, now),
             leases: Leases::new(index, now),
-            withdrawn: Withdrawn::default(),
+            ended_tasks: EndedTasks::default(),
             marks: BTreeMap::new(),
             announced: BTreeMap::new(),
             next_round: now,
@@ -72,16 +72,16 @@ impl Node {
     }
 
     /// Applies a new configuration.
-    pub fn configure(&mut self, watched: &ProbeSpec, now: Duration) {
-        let peers: BTreeSet<u32> = watched.peers.iter().map(|peer| peer.index).collect();
+    pub fn configure(&mut self, spec: &ProbeSpec, now: Duration) {
+        let peers: BTreeSet<u32> = spec.peers.iter().map(|peer| peer.index).collect();
         self.detector.set_peers(&peers, now);
-        self.leases.set(&watched.leases, now);
+        self.leases.set(&spec.leases, now);
         self.repeats = REPEATS;
         self.next_round = now;
-        if self.withdrawn.set(&watched.withdrawn) {
+        if self.ended_tasks.set(&spec.withdrawn) {
             self.next_broadcast = now;
         }
-        if self.withdrawn.retain(&peers) {
+        if self.ended_tasks.retain(&peers) {
             self.events.push(Event::Withdrawn);
         }
     }
@@ -100,7 +100,7 @@ impl Node {
             match part {
                 Part::Suspected(suspected) => self.detector.report(envelope.sender, suspected, now),
                 Part::Withdrawn { .. } => {
-                    if self.withdrawn.receive(envelope.sender, envelope.boot, part) {
+                    if self.ended_tasks.receive(envelope.sender, envelope.boot, part) {
                         self.events.push(Event::Withdrawn);
                     }
                 }
@@ -126,10 +126,10 @@ impl Node {
             detector,
             environment,
         });
-        for (index, held, own_until) in self.leases.take_changed() {
+        for (index, status, own_until) in self.leases.take_changed() {
             self.events.push(Event::Lease {
                 index,
-                status: held,
+                status,
                 own_until,
             });
         }
@@ -148,12 +148,11 @@ impl Node {
                 self.events.push(Event::Mark { node, alive });
             }
         }
-        for (&node, _) in self
-            .marks
-            .iter()
-            .filter(|(node, alive)| !**alive && !marks.contains_key(node))
-        {
-            self.events.push(Event::Mark { node, alive: true });
+        // Clear the marks of former peers.
+        for (&node, &was_alive) in &self.marks {
+            if !was_alive && !marks.contains_key(&node) {
+                self.events.push(Event::Mark { node, alive: true });
+            }
         }
         self.marks = marks;
     }
@@ -193,7 +192,7 @@ impl Node {
     }
 
     fn broadcast_state(&mut self, suspected: &Part) {
-        let mut broadcast = self.withdrawn.parts();
+        let mut broadcast = self.ended_tasks.parts();
         for (index, tenure) in self.leases.own_tenures() {
             broadcast.push(Part::Holder { index, tenure });
         }
@@ -218,28 +217,11 @@ impl Node {
     pub fn take_outbox(&mut self, now: Duration) -> Vec<Message> {
         let mut messages = Vec::new();
         for (to, parts) in std::mem::take(&mut self.outbox) {
-            let mut batch: Vec<Part> = Vec::new();
-            let mut length = 0;
-            for part in parts {
-                let size = part.to_bytes().len();
-                if length + size > MAX_PARTS_LEN && !batch.is_empty() {
-                    let parts = std::mem::take(&mut batch);
-                    messages.extend(
-                        self.detector
-                            .envelope(to, now)
-                            .map(|envelope| Message { envelope, parts }),
-                    );
-                    length = 0;
+            for parts in split_by_length(parts) {
+                if let Some(envelope) = self.detector.envelope(to, now) {
+                    messages.push(Message { envelope, parts });
                 }
-                length += size;
-                batch.push(part);
             }
-            let parts = batch;
-            messages.extend(
-                self.detector
-                    .envelope(to, now)
-                    .map(|envelope| Message { envelope, parts }),
-            );
         }
         messages
     }
@@ -289,11 +271,30 @@ impl Node {
 
     /// The hashes of the tasks that each node reports as ended.
     pub fn withdrawn(&self) -> BTreeMap<u32, BTreeSet<u64>> {
-        self.withdrawn.others()
+        self.ended_tasks.others()
     }
 
     #[cfg(test)]
     pub fn leases(&self) -> &Leases {
         &self.leases
     }
+}
+
+/// Splits parts into batches that each fit into a datagram. Without parts, the result is one empty batch,
+/// which still serves as a probe.
+fn split_by_length(parts: Vec<Part>) -> Vec<Vec<Part>> {
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut length = 0;
+    for part in parts {
+        let size = part.to_bytes().len();
+        if length + size > MAX_PARTS_LEN && !batch.is_empty() {
+            batches.push(std::mem::take(&mut batch));
+            length = 0;
+        }
+        length += size;
+        batch.push(part);
+    }
+    batches.push(batch);
+    batches
 }

@@ -67,14 +67,10 @@ impl Sources {
     ) -> BTreeMap<u32, PathFault> {
         let is_recent = |at: Duration| now.saturating_sub(at) <= SOURCE_TTL;
         self.0.retain(|_, source| is_recent(source.at));
-        let silences = silences.into_iter().map(|(node, silence)| {
-            let path_fault = PathFault {
-                silence: Some(silence),
-                ..PathFault::default()
-            };
-            (node, path_fault)
-        });
-        let mut faults: BTreeMap<u32, PathFault> = silences.collect();
+        let mut faults: BTreeMap<u32, PathFault> = BTreeMap::new();
+        for (node, silence) in silences {
+            faults.entry(node).or_default().silence = Some(silence);
+        }
         for (node, source) in &self.0 {
             let path_fault = faults.entry(*node).or_default();
             path_fault.source = Some(source.address);

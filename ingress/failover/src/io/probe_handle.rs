@@ -79,8 +79,8 @@ impl Probe {
             stopping.send_replace(true);
         }
         let self_index = self.self_index;
-        let mut held = self.lease_statuses.clone();
-        let free = held.wait_for(|held| held.values().all(|held| held.holder != Some(self_index)));
+        let mut statuses = self.lease_statuses.clone();
+        let free = statuses.wait_for(|all| all.values().all(|status| status.holder != Some(self_index)));
         if !matches!(tokio::time::timeout(deadline, free).await, Ok(Ok(_))) {
             warn!("not every address was handed over in time");
         }
@@ -98,14 +98,14 @@ impl Drop for Probe {
     }
 }
 
-/// Starts the probe thread with the configuration in `watched`. If the channel closes, its last value stays
+/// Starts the probe thread with the configuration in `spec`. If the channel closes, its last value stays
 /// in effect.
 ///
 /// # Errors
 /// When the address cannot be bound, or the thread cannot be started.
 pub fn start(
     config: ProbeConfig,
-    watched: watch::Receiver<Arc<ProbeSpec>>,
+    spec: watch::Receiver<Arc<ProbeSpec>>,
     sink: Box<dyn Sink>,
 ) -> Result<Probe, ProbeError> {
     let address = config.bind;
@@ -114,20 +114,19 @@ pub fn start(
     let now = clock::monotonic().map_err(ProbeError::Clock)?;
     // The boot ID must not be 0, and 63 random bits are enough.
     let boot = rand::random::<u64>() | 1;
-    let (alive_sender, alive) = watch::channel(Arc::default());
-    let (silent_sender, silent) = watch::channel(Arc::default());
-    let (rtt_sender, rtt) = watch::channel(Arc::default());
-    let (held_sender, held) = watch::channel(Arc::default());
-    let (withdrawn_sender, withdrawn) = watch::channel(Arc::default());
-    let (path_faults_sender, path_faults) = watch::channel(Arc::default());
     let (stopping, stop) = watch::channel(false);
-    let outputs = Outputs {
-        alive: alive_sender,
-        silent: silent_sender,
-        rtt: rtt_sender,
-        lease_statuses: held_sender,
-        withdrawn: withdrawn_sender,
-        path_faults: path_faults_sender,
+    let outputs = Outputs::default();
+    let mut probe = Probe {
+        alive: outputs.alive.subscribe(),
+        silent: outputs.silent.subscribe(),
+        rtt: outputs.rtt.subscribe(),
+        lease_statuses: outputs.lease_statuses.subscribe(),
+        withdrawn: outputs.withdrawn.subscribe(),
+        path_faults: outputs.path_faults.subscribe(),
+        self_index: config.self_index,
+        local_addr,
+        stopping: Some(stopping),
+        thread: None,
     };
     let echo_socket =
         EchoSocket::bind(address.ip()).map_err(|source| ProbeError::Bind { address, source })?;
@@ -138,20 +137,10 @@ pub fn start(
         .map_err(ProbeError::Thread)?;
     let thread = thread::Builder::new()
         .name("probe".to_string())
-        .spawn(move || runtime.block_on(prober.run(socket, watched, stop)))
+        .spawn(move || runtime.block_on(prober.run(socket, spec, stop)))
         .map_err(ProbeError::Thread)?;
-    Ok(Probe {
-        alive,
-        silent,
-        rtt,
-        lease_statuses: held,
-        withdrawn,
-        path_faults,
-        self_index: config.self_index,
-        local_addr,
-        stopping: Some(stopping),
-        thread: Some(thread),
-    })
+    probe.thread = Some(thread);
+    Ok(probe)
 }
 
 fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {

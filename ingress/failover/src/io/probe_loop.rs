@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use skep_common::chain;
+use skep_common::{chain, watch_channel};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
@@ -34,6 +34,7 @@ const BATCH: usize = 512;
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The channels on which the results are published.
+#[derive(Default)]
 pub struct Outputs {
     pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
     pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
@@ -108,7 +109,7 @@ impl Prober {
     pub async fn run(
         mut self,
         socket: std::net::UdpSocket,
-        mut watched: watch::Receiver<Arc<ProbeSpec>>,
+        mut spec: watch::Receiver<Arc<ProbeSpec>>,
         mut stop: watch::Receiver<bool>,
     ) {
         match priority::raise() {
@@ -127,16 +128,16 @@ impl Prober {
                 return;
             }
         };
-        watched.mark_changed();
-        let mut watched_open = true;
+        spec.mark_changed();
+        let mut is_spec_open = true;
         let mut pause = Duration::ZERO;
         loop {
             let due = self.node.next_due().saturating_sub(self.now).max(pause);
             let mut is_new = false;
             tokio::select! {
-                changed = watched.changed(), if watched_open => {
-                    watched_open = changed.is_ok();
-                    is_new = watched_open;
+                changed = spec.changed(), if is_spec_open => {
+                    is_spec_open = changed.is_ok();
+                    is_new = is_spec_open;
                 }
                 changed = stop.changed() => match changed {
                     Ok(()) => self.node.stop(),
@@ -148,8 +149,8 @@ impl Prober {
                 },
             }
             // Apply the configuration first, because pending datagrams may be signed with a new key.
-            if is_new || watched.has_changed().unwrap_or(false) {
-                let value = watched.borrow_and_update().clone();
+            if is_new || spec.has_changed().unwrap_or(false) {
+                let value = spec.borrow_and_update().clone();
                 self.tick();
                 self.configure(&value);
             }
@@ -175,14 +176,10 @@ impl Prober {
         }
     }
 
-    fn configure(&mut self, watched: &ProbeSpec) {
-        self.keys = watched.keys.clone();
-        self.addresses = watched
-            .peers
-            .iter()
-            .map(|peer| (peer.index, peer.address))
-            .collect();
-        self.node.configure(watched, self.now);
+    fn configure(&mut self, spec: &ProbeSpec) {
+        self.keys = spec.keys.clone();
+        self.addresses = spec.peers.iter().map(|peer| (peer.index, peer.address)).collect();
+        self.node.configure(spec, self.now);
         self.has_changes = true;
     }
 
@@ -193,18 +190,7 @@ impl Prober {
         let mut buffer = [0; MAX_LEN + 1];
         for _ in 0..BATCH {
             match socket.receive(&mut buffer) {
-                Ok((length, from)) => {
-                    let bytes = &buffer[..length];
-                    match self.keys.open(|key| Message::open(key, bytes)) {
-                        Some(message) => {
-                            let sender = message.envelope.sender;
-                            let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
-                            self.sources.record(sender, from.ip(), advertised, self.now);
-                            self.node.receive(&message, self.now, &mut self.environment);
-                        }
-                        None => debug!(%from, length, "not a probe of this swarm"),
-                    }
-                }
+                Ok((length, from)) => self.handle_datagram(&buffer[..length], from),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => {
                     warn!(error = %chain(&error), "receive a probe");
@@ -213,6 +199,17 @@ impl Prober {
             }
         }
         Duration::ZERO
+    }
+
+    fn handle_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
+        let Some(message) = self.keys.open(|key| Message::open(key, bytes)) else {
+            debug!(%from, length = bytes.len(), "not a probe of this swarm");
+            return;
+        };
+        let sender = message.envelope.sender;
+        let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
+        self.sources.record(sender, from.ip(), advertised, self.now);
+        self.node.receive(&message, self.now, &mut self.environment);
     }
 
     fn step(&mut self, socket: &Datagrams) {
@@ -242,7 +239,7 @@ impl Prober {
         if self.now >= self.next_fault_check {
             self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;
             let path_faults = self.sources.path_faults(self.node.silences(self.now), self.now);
-            replace(&self.outputs.path_faults, &path_faults);
+            replace(&self.outputs.path_faults, path_faults);
         }
     }
 
@@ -261,11 +258,11 @@ impl Prober {
             }
             Event::Lease {
                 index,
-                status: held,
+                status,
                 own_until,
             } => {
                 let until = own_until.map(|until| u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
-                self.environment.0.lease(*index, held, until);
+                self.environment.0.lease(*index, status, until);
             }
             Event::Withdrawn => {}
         }
@@ -320,25 +317,19 @@ impl Prober {
         }
         // Publish `silent` (only the agent is down) before `alive`, so that no reader mistakes such a peer
         // for a dead host.
-        replace(&self.outputs.silent, self.hosts.up());
-        replace(&self.outputs.alive, self.node.alive());
-        replace(&self.outputs.withdrawn, &self.node.withdrawn());
-        let held = self.node.lease_statuses();
-        for (index, held) in &held {
-            if self.outputs.lease_statuses.borrow().get(index) != Some(held) {
-                info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of a floating IP");
+        replace(&self.outputs.silent, self.hosts.up().clone());
+        replace(&self.outputs.alive, self.node.alive().clone());
+        replace(&self.outputs.withdrawn, self.node.withdrawn());
+        let statuses = self.node.lease_statuses();
+        for (index, status) in &statuses {
+            if self.outputs.lease_statuses.borrow().get(index) != Some(status) {
+                info!(address = index, holder = ?status.holder, reason = %status.reason, "holder of a floating IP");
             }
         }
-        replace(&self.outputs.lease_statuses, &held);
+        replace(&self.outputs.lease_statuses, statuses);
     }
 }
 
-fn replace<T: PartialEq + Clone>(sender: &watch::Sender<Arc<T>>, new: &T) {
-    sender.send_if_modified(|current| {
-        let changed = **current != *new;
-        if changed {
-            *current = Arc::new(new.clone());
-        }
-        changed
-    });
+fn replace<T: PartialEq>(sender: &watch::Sender<Arc<T>>, value: T) {
+    watch_channel::publish(sender, Arc::new(value));
 }

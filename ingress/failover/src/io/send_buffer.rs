@@ -1,8 +1,8 @@
 //! Enlarges the send buffer of the probes' sockets, so that datagrams to dead nodes cannot fill it.
 //!
-//! If a neighbour does not answer ARP, the kernel keeps datagrams to it for 3 s and counts them against the
-//! socket's send buffer. The probes for nine dead nodes fill the default buffer, which then blocks the probes
-//! for live nodes too.
+//! If a neighbour does not respond to ARP, the kernel queues datagrams to it for 3 s and counts them against
+//! the socket's send buffer. The probes for nine dead nodes fill the default buffer, which then blocks the
+//! probes for live nodes too.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -3,10 +3,10 @@
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::framing;
-use super::request::HeaderEdit;
+use super::request::{HeaderEdit, list_values};
 
 /// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet
 /// anyway.
@@ -77,17 +77,10 @@ pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     edits
 }
 
-/// The items of a header whose value is a list.
-fn list_values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let lines = headers
-        .get_all(name)
-        .into_iter()
-        .filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).map(str::trim)
-}
-
 #[cfg(test)]
 mod tests {
+    use http::HeaderName;
+
     use super::*;
     use crate::core::request::apply;
 

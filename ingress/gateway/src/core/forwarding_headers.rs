@@ -29,10 +29,10 @@ const FORWARDING_HEADERS: [&str; 14] = [
     "forwarded",
 ];
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_SERVER: HeaderName = HeaderName::from_static("x-forwarded-server");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -60,15 +60,10 @@ pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut Hea
     result
 }
 
-/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because
+/// Sets the forwarding headers for a task. Existing ones are kept or extended, because
 /// [`remove_untrusted_headers`] has left only those of trusted proxies.
 pub fn set_forwarding_headers(headers: &mut HeaderMap, origin: &Origin<'_>) {
-    let previous_hops = headers.get_all(FORWARDED_FOR).iter();
-    let previous_hops: Vec<_> = previous_hops.map(HeaderValue::as_bytes).collect();
-    let chain = match previous_hops.is_empty() {
-        true => origin.peer.clone(),
-        false => joined(&previous_hops, origin.peer),
-    };
+    let chain = forwarded_for(headers, origin.peer);
     headers.insert(FORWARDED_FOR, chain);
     headers.insert(FORWARDED_SERVER, origin.server.clone());
     if !headers.contains_key(REAL_IP) {
@@ -111,21 +106,28 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
     if !is_trusted(peer) {
         return peer;
     }
-    // Read all header lines as raw bytes, last line first. A proxy may append its own line, and the client's
-    // earlier lines may contain arbitrary bytes.
-    let lines = headers.get_all(FORWARDED_FOR).iter().rev();
     let mut client = peer;
-    for hop in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
-        // An entry that is not an address ends the search, because nothing before it can be trusted.
-        let Ok(address) = String::from_utf8_lossy(hop).trim().parse::<IpAddr>() else {
-            break;
-        };
-        client = address.to_canonical();
+    // An entry that is not an address ends the search, because nothing before it can be trusted.
+    for address in forwarded_hops(headers).map_while(|hop| hop) {
+        client = address;
         if !is_trusted(client) {
             break;
         }
     }
     client
+}
+
+/// Returns the entries of `X-Forwarded-For`, last entry first. An entry that is not an address is `None`.
+///
+/// Lines with invalid bytes are not skipped. A proxy appends the real address to the client's last line. If
+/// that line were skipped, the client could spoof its address in an earlier line.
+pub fn forwarded_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
+    let lines = headers.get_all(FORWARDED_FOR).into_iter().rev();
+    let hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    hops.map(|hop| {
+        let address: IpAddr = String::from_utf8_lossy(hop).trim().parse().ok()?;
+        Some(address.to_canonical())
+    })
 }
 
 /// Removes the headers that `Connection` names. `Connection` keeps only the options that the gateway itself
@@ -134,32 +136,28 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
 /// Call this before the gateway or a middleware adds a header, or a client could remove that header by naming
 /// it. Headers that frame the request are never removed.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let values = headers.get_all(CONNECTION);
     let plain: [&[u8]; 4] = [b"keep-alive", b"close", b"upgrade", b"keep-alive, upgrade"];
     let is_plain = |value: &HeaderValue| {
         plain
             .iter()
             .any(|known| value.as_bytes().eq_ignore_ascii_case(known))
     };
-    let mut values = values.iter();
-    let first = values.next();
-    if first.is_none_or(is_plain) && values.next().is_none() {
+    let mut values = headers.get_all(CONNECTION).iter();
+    if values.next().is_none_or(is_plain) && values.next().is_none() {
         return;
     }
     let mut closes = false;
     let mut upgrades = false;
     let mut named = Vec::new();
-    for value in headers.get_all(CONNECTION) {
-        for option in value.as_bytes().split(|byte| *byte == b',') {
-            match option.trim_ascii().to_ascii_lowercase().as_slice() {
-                b"close" => closes = true,
-                b"upgrade" => upgrades = true,
-                b"host" | b"content-length" | b"transfer-encoding" | b"keep-alive" | b"" => {}
-                // Never remove `X-Forwarded-For`. If a proxy in front forwards this `Connection` option, the
-                // client could use it to hide its own address.
-                b"x-forwarded-for" => {}
-                name => named.extend(HeaderName::from_bytes(name)),
-            }
+    for option in connection_options(headers) {
+        match option.to_ascii_lowercase().as_slice() {
+            b"close" => closes = true,
+            b"upgrade" => upgrades = true,
+            b"host" | b"content-length" | b"transfer-encoding" | b"keep-alive" | b"" => {}
+            // Never remove `X-Forwarded-For`. If a proxy in front forwards this `Connection` option, the
+            // client could use it to hide its own address.
+            b"x-forwarded-for" => {}
+            name => named.extend(HeaderName::from_bytes(name)),
         }
     }
     for name in named {
@@ -196,12 +194,10 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 /// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has
 /// seen.
 pub fn restore_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
-    let lines = client.headers.get_all(CONNECTION).into_iter();
-    let mut options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     if client.version == Version::HTTP_11
         && let Some(protocol) = client.headers.get(UPGRADE)
         && !headers.contains_key(UPGRADE)
-        && options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"upgrade"))
+        && connection_options(&client.headers).any(|option| option.eq_ignore_ascii_case(b"upgrade"))
         && is_other_protocol(protocol.as_bytes())
     {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -236,9 +232,8 @@ pub fn adapt_response(response: &mut ResponseHeader, client: Version) {
 
 /// Removes the hop-by-hop headers from a task's response.
 pub fn remove_response_hop_by_hop(response: &mut ResponseHeader) {
-    let options = response.headers.get_all(CONNECTION).iter();
-    let options = options.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    let named = options.filter_map(|option| HeaderName::from_bytes(option.trim_ascii()).ok());
+    let named =
+        connection_options(&response.headers).filter_map(|option| HeaderName::from_bytes(option).ok());
     let framing = [CONTENT_LENGTH, TRANSFER_ENCODING];
     let named: Vec<_> = named.filter(|name| !framing.contains(name)).collect();
     for name in &named {
@@ -249,7 +244,7 @@ pub fn remove_response_hop_by_hop(response: &mut ResponseHeader) {
     }
 }
 
-/// Whether a request asks for a WebSocket upgrade.
+/// Whether a request is a WebSocket upgrade.
 pub fn is_websocket(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(UPGRADE);
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
@@ -263,26 +258,36 @@ pub fn remove_untrusted_headers(headers: &mut HeaderMap, is_trusted: bool) {
         let name = name.as_str();
         is_forwarding_header(name) && !(is_trusted && FORWARDING_HEADERS.contains(&name))
     };
-    let claims: Vec<HeaderName> = headers.keys().filter(is_untrusted).cloned().collect();
-    for name in claims {
+    let untrusted: Vec<HeaderName> = headers.keys().filter(is_untrusted).cloned().collect();
+    for name in untrusted {
         headers.remove(name);
     }
 }
 
 fn is_forwarding_header(name: &str) -> bool {
-    let same = |claim: &str| {
-        let mut pairs = claim.bytes().zip(name.bytes());
-        claim.len() == name.len()
+    let is_same = |known: &str| {
+        let mut pairs = known.bytes().zip(name.bytes());
+        known.len() == name.len()
             && pairs.all(|(ours, theirs)| ours == theirs || (ours == b'-' && theirs == b'_'))
     };
-    name.starts_with(['x', 'f']) && FORWARDING_HEADERS.into_iter().any(same)
+    name.starts_with(['x', 'f']) && FORWARDING_HEADERS.into_iter().any(is_same)
 }
 
-fn joined(before: &[&[u8]], peer: &HeaderValue) -> HeaderValue {
-    let mut path = before.join(&b", "[..]);
-    path.extend_from_slice(b", ");
-    path.extend_from_slice(peer.as_bytes());
-    HeaderValue::from_bytes(&path).unwrap_or_else(|_| peer.clone())
+/// Returns the value of `X-Forwarded-For` with `peer` appended.
+fn forwarded_for(headers: &HeaderMap, peer: &HeaderValue) -> HeaderValue {
+    if !headers.contains_key(FORWARDED_FOR) {
+        return peer.clone();
+    }
+    let hops = headers.get_all(FORWARDED_FOR).iter().chain([peer]);
+    let hops: Vec<&[u8]> = hops.map(HeaderValue::as_bytes).collect();
+    HeaderValue::from_bytes(&hops.join(&b", "[..])).unwrap_or_else(|_| peer.clone())
+}
+
+/// The comma-separated options of all `Connection` headers.
+fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(CONNECTION).into_iter();
+    let options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    options.map(<[u8]>::trim_ascii)
 }
 
 /// The port in `example.com:8080` or `[::1]:8080`.

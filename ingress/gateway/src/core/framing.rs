@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Version};
 use pingora_http::RequestHeader;
 use pingora_http::authority::{RawTargetAuthority, raw_target_authority};
 
-/// Returns the reason to reject a request, for the log, or `None` if the request is valid.
+/// Returns the reason to reject a request, or `None` if the request is valid.
 ///
 /// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because
 /// pingora drops a `Content-Length` beside `Transfer-Encoding`.

@@ -17,7 +17,7 @@ pub struct LabelMatch<'a> {
     pub section: Section,
     /// The name that the user gave to a router, service or middleware; otherwise empty.
     pub name: &'a str,
-    /// The part of the key after `name`, or the whole key if there is no name.
+    /// The part of the key after `name`, or the entire key if there is no name.
     pub field: &'a str,
 }
 

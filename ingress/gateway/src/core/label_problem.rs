@@ -22,7 +22,7 @@ pub enum Severity {
     Note,
     /// The label works for now, but should be written in another way.
     Warning,
-    /// Something that the label asks for does not happen.
+    /// The label does not have its intended effect.
     Error,
 }
 
@@ -35,6 +35,11 @@ impl Problem {
             text: text.into(),
             instead: Vec::new(),
         }
+    }
+
+    pub fn for_service(mut self, service: &str) -> Problem {
+        self.service = service.to_string();
+        self
     }
 
     pub fn with_suggestions(mut self, lines: impl IntoIterator<Item = String>) -> Problem {

@@ -8,8 +8,8 @@
 mod group;
 mod load_balancers;
 mod names;
-mod published_ports;
 mod routers;
+mod tcp_udp_routers;
 mod traefik_v1;
 mod value_parser;
 
@@ -21,7 +21,7 @@ pub use group::{MiddlewareSpec, group_labels};
 pub use load_balancers::{Scheme, Sticky, TargetSpec};
 pub use names::{lookup_key, normalize};
 pub use routers::{RouterSpec, ServiceRef};
-pub use value_parser::{Fields, Options, flag, list};
+pub use value_parser::{Fields, Options, flag, list, parse_port};
 
 /// The parsed labels of one service.
 #[derive(Debug)]
@@ -43,12 +43,12 @@ pub struct ParsedLabels {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exposure {
     Yes,
-    /// The service has `traefik.enable=false`, or no label that asks for a route.
+    /// The service has `traefik.enable=false`, or no label that defines a route.
     No,
     /// The service's labels name a router, but `traefik.enable` is absent. The service is served only if the
     /// gateway is not in strict mode, which requires that label.
     Implied,
-    /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for
+    /// The service's labels seem to define a route, but `traefik.enable` is invalid, or the labels are for
     /// Traefik v1.
     Misconfigured,
 }
@@ -63,15 +63,13 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         let key = key.to_lowercase();
         key.starts_with("traefik.enabl") && key != "traefik.enable"
     };
-    let is_disabled = match grouped.general.get("enable") {
-        Some(value) => value_parser::flag(value) != Ok(true),
+    let read_flag = |key: &str| grouped.general.get(key).map(|value| flag(value));
+    let enable = read_flag("enable");
+    let is_disabled = match &enable {
+        Some(enable) => *enable != Ok(true),
         None => labels.keys().any(is_misspelt),
     };
-    let exposure = match grouped
-        .general
-        .get("enable")
-        .map(|value| value_parser::flag(value))
-    {
+    let exposure = match enable {
         _ if grouped.has_skep_labels => Exposure::Yes,
         Some(Ok(true)) => Exposure::Yes,
         Some(Ok(false)) => Exposure::No,
@@ -101,21 +99,16 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         // The service does not use the gateway, so report no problems.
         problems.clear();
     }
-    problems.extend(published_ports::suggest(&grouped.general).filter(|_| !is_disabled));
+    problems.extend(tcp_udp_routers::suggest(&grouped.general).filter(|_| !is_disabled));
     for problem in &mut problems {
         problem.service = service.to_string();
     }
-    let flag = |key| {
-        grouped
-            .general
-            .get(key)
-            .is_some_and(|value| value_parser::flag(value) == Ok(true))
-    };
+    let is_set = |key: &str| read_flag(key) == Some(Ok(true));
     ParsedLabels {
         exposure,
         is_disabled,
         constraint: grouped.general.get("constraint-label").cloned(),
-        by_vip: flag("swarm.lbswarm") || flag("docker.lbswarm"),
+        by_vip: is_set("swarm.lbswarm") || is_set("docker.lbswarm"),
         routers,
         targets,
         middlewares: grouped.middlewares,

@@ -12,18 +12,17 @@ pub fn choose(count: usize, random: u64, load: impl Fn(usize) -> Option<u32>) ->
     let count = u64::try_from(count).ok().filter(|count| *count > 0)?;
     let first = (random >> 32) % count;
     // The second index differs from the first, unless there is only one task.
-    let second = (first + 1 + (random & 0xffff_ffff) % count.max(2).saturating_sub(1)) % count;
-    let index = |position: u64| usize::try_from(position % count).ok();
-    let first = index(first)?;
-    let second = index(second)?;
+    let second = (first + 1 + (random & 0xffff_ffff) % (count - 1).max(1)) % count;
+    let first = first as usize;
+    let second = second as usize;
     match (load(first), load(second)) {
         (Some(one), Some(other)) if other < one => Some(second),
         (Some(_), _) => Some(first),
         (None, Some(_)) => Some(second),
         (None, None) => {
-            let others = (0..count).filter_map(|step| index(random.wrapping_add(step) % count));
+            let others = (0..count).map(|step| (random.wrapping_add(step) % count) as usize);
             let free = others.filter_map(|other| load(other).map(|load| (load, other)));
-            free.min().map_or(Some(first), |(_, other)| Some(other))
+            Some(free.min().map_or(first, |(_, other)| other))
         }
     }
 }

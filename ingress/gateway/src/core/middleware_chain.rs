@@ -6,8 +6,7 @@ use http::{HeaderMap, StatusCode};
 
 use super::middlewares::context::{Flow, Middleware, RequestContext, RequestState, ResponseContext, Uptime};
 use super::path;
-use super::request::*;
-use super::request::{self};
+use super::request::{self, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse};
 use super::settings::TrustedProxies;
 
 /// The middlewares of a router, shared by all its requests. Cheap to clone.

@@ -1,5 +1,5 @@
 //! Middlewares check or change a request on its way to a service. Examples are password checks, redirects and
-//! rate limits. Related kinds share a file, and `KINDS` lists all kinds. They behave as in Traefik's
+//! rate limits. Related kinds share a file, and [`build`] lists all kinds. They behave as in Traefik's
 //! `pkg/middlewares`.
 //!
 //! An invalid middleware disables every route that uses it, so no route is served without its authentication.
@@ -26,51 +26,43 @@ use super::labels::{Fields, Options};
 use super::settings::Settings;
 use context::Middleware;
 
-type Build = fn(&Options<'_>, &Settings) -> Result<Arc<dyn Middleware>, String>;
-
-/// All kinds of middleware except `chain`, which is only a list of other middlewares (see [`registry`]).
-const KINDS: &[(&str, Build)] = &[
-    ("addprefix", path_rewrite::add_prefix),
-    ("basicauth", basic_auth::build),
-    ("buffering", proxy_options::buffering),
-    ("circuitbreaker", proxy_options::noop),
-    ("compress", proxy_options::compress),
-    ("contenttype", proxy_options::noop),
-    ("errors", error_pages::build),
-    ("forwardauth", forward_auth::build),
-    ("headers", headers::build),
-    ("inflightreq", in_flight::build),
-    ("ipallowlist", allow_list::build),
-    ("ipwhitelist", allow_list::build),
-    ("ratelimit", rate_limit::build),
-    ("redirectregex", redirects::regex),
-    ("redirectscheme", redirects::scheme),
-    ("replacepath", path_rewrite::replace_path),
-    ("replacepathregex", path_rewrite::replace_path_regex),
-    ("retry", proxy_options::retry),
-    ("stripprefix", path_rewrite::strip_prefix),
-    ("stripprefixregex", path_rewrite::strip_prefix_regex),
-];
-
-/// Builds a middleware from its labels `traefik.http.middlewares.NAME.*`.
+/// Builds a middleware from its labels `traefik.http.middlewares.NAME.*`. The kind `chain` is only a list of
+/// other middlewares, so `middlewares/registry.rs` handles it.
 ///
 /// # Errors
 /// Returns a message for users if the labels are invalid.
 pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let kind = kind(fields)?;
-    let Some((_, build)) = KINDS.iter().find(|(name, _)| *name == kind) else {
-        return Err(format!("`{kind}` is not supported"));
-    };
     let prefix = format!("{kind}.");
     let options = Options::new(fields, &prefix);
-    let middleware = build(&options, settings)?;
+    let middleware = match kind.as_str() {
+        "addprefix" => path_rewrite::add_prefix(&options)?,
+        "basicauth" => basic_auth::build(&options)?,
+        "buffering" => proxy_options::buffering(&options)?,
+        "circuitbreaker" | "contenttype" => proxy_options::noop(),
+        "compress" => proxy_options::compress(&options)?,
+        "errors" => error_pages::build(&options)?,
+        "forwardauth" => forward_auth::build(&options)?,
+        "headers" => headers::build(&options)?,
+        "inflightreq" => in_flight::build(&options)?,
+        "ipallowlist" | "ipwhitelist" => allow_list::build(&options)?,
+        "ratelimit" => rate_limit::build(&options)?,
+        "redirectregex" => redirects::regex(&options)?,
+        "redirectscheme" => redirects::scheme(&options, settings.https_port)?,
+        "replacepath" => path_rewrite::replace_path(&options)?,
+        "replacepathregex" => path_rewrite::replace_path_regex(&options)?,
+        "retry" => proxy_options::retry(&options)?,
+        "stripprefix" => path_rewrite::strip_prefix(&options)?,
+        "stripprefixregex" => path_rewrite::strip_prefix_regex(&options)?,
+        _ => return Err(format!("`{kind}` is not supported")),
+    };
     // Reject options that the middleware did not read, because the user may rely on them for access control.
     let is_needed = |key: &&str| {
         let found =
             known_labels::find(&format!("traefik.http.middlewares.x.{key}")).map(|found| found.label.support);
         **key != *kind && found != Some(Support::Partly)
     };
-    match options.unread().find(is_needed) {
+    match options.unread().into_iter().find(is_needed) {
         Some(key) => Err(format!("`{key}` has no effect here")),
         None => Ok(middleware),
     }

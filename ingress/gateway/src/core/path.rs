@@ -1,10 +1,10 @@
-//! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`,
+//! Normalizes the path of a request, so that no client can bypass a rule with `/%61dmin`, `//admin`,
 //! `/x/../admin`, `/x/..%2fadmin` or `/ADMIN`.
 //!
 //! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//`
 //! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same, and
 //! both rules and tasks see the result. In Traefik, a path with an encoded slash or in upper case still
-//! bypasses the router for `/admin`. A server that reads this path as `/admin` then answers without a
+//! bypasses the router for `/admin`. A server that reads this path as `/admin` then serves it without a
 //! password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with
 //! access control matches a path if some server might read it as the protected path ([`RequestPath::loose`]).
 
@@ -17,8 +17,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 /// The path of one request, as rules see it.
 #[derive(Debug)]
 pub struct RequestPath<'a> {
-    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo
-    /// bar`)`` matches `/foo%20bar`.
+    /// The path, decoded except for reserved characters, as in Traefik. For example, ``PathPrefix(`/a b`)``
+    /// matches `/a%20b`.
     pub exact: Cow<'a, str>,
     loose: OnceCell<Option<String>>,
 }

@@ -59,7 +59,7 @@ pub struct RequestChanges {
     /// Max size of the response body in bytes. For a larger response, the client gets 500 instead.
     pub max_response_body: Option<u64>,
     /// How many times the request may be retried on another task if a task does not accept it.
-    pub attempts: u32,
+    pub retries: u32,
     /// Whether the response may be compressed.
     pub compress: bool,
 }
@@ -130,14 +130,14 @@ impl Reply {
         Reply::with_text(status, status.canonical_reason().unwrap_or_default())
     }
 
-    pub fn with_text(status: StatusCode, text: &'static str) -> Reply {
+    pub fn with_text(status: StatusCode, text: impl Into<Bytes>) -> Reply {
         Reply {
             status,
             headers: vec![(
                 CONTENT_TYPE,
                 HeaderValue::from_static("text/plain; charset=utf-8"),
             )],
-            body: Bytes::from_static(text.as_bytes()),
+            body: text.into(),
         }
     }
 
@@ -184,6 +184,22 @@ pub fn edited<'a>(
         }
     }
     values
+}
+
+/// The items of a header whose value is a comma-separated list.
+pub fn list_values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lines = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(str::trim)
+}
+
+/// Splits `example.com:8080` or `[::1]:8080` into the host and the port. The port keeps its colon, and is
+/// empty if the authority has none.
+pub fn split_port(authority: &str) -> (&str, &str) {
+    let colon = authority.rfind(':').filter(|at| !authority[*at..].contains(']'));
+    authority.split_at(colon.unwrap_or(authority.len()))
 }
 
 pub fn header_name(text: &str) -> Result<HeaderName, String> {

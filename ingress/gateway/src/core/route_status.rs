@@ -40,7 +40,7 @@ pub struct RouterRow {
 
 /// The host names of an HTTPS router, which need certificates. Whichever certificate resolver the labels
 /// name, the gateway's own ACME account is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsHosts {
     pub router: String,
     pub service: String,
@@ -48,8 +48,8 @@ pub struct TlsHosts {
     pub stack: String,
     /// The names that a certificate can be ordered for, in lower case, without wildcards.
     pub names: Vec<String>,
-    /// Whether the names come from `tls.domains`, which asks for a single certificate for all of them.
-    pub is_one: bool,
+    /// Whether the names come from `tls.domains`, and therefore share a single certificate.
+    pub shares_certificate: bool,
     /// The entries of `names` that the router's rule may match.
     pub routed: Vec<String>,
     /// The names that get no certificate: addresses, names without a dot, and wildcards that the gateway's
@@ -69,20 +69,20 @@ impl Table {
         let mut routers: Vec<RouterRow> = self
             .router_statuses()
             .iter()
-            .map(|listed| RouterRow {
-                name: listed.spec.name.clone(),
-                service: listed.service.clone(),
-                rule: listed.spec.text.clone(),
-                entry_points: listed.spec.entry_points.clone(),
-                tls: listed.ports.https && !listed.ports.http,
-                ports: [("http", listed.ports.http), ("https", listed.ports.https)]
+            .map(|router| RouterRow {
+                name: router.spec.name.clone(),
+                service: router.service.clone(),
+                rule: router.spec.text.clone(),
+                entry_points: router.spec.entry_points.clone(),
+                tls: router.ports.https && !router.ports.http,
+                ports: [("http", router.ports.http), ("https", router.ports.https)]
                     .into_iter()
                     .filter(|(_, is_enabled)| *is_enabled)
                     .map(|(port, _)| port.to_string())
                     .collect(),
-                implied: listed.is_implied,
-                middlewares: listed.spec.middlewares.clone(),
-                state: listed.state.to_string(),
+                implied: router.is_implied,
+                middlewares: router.spec.middlewares.clone(),
+                state: router.state.to_string(),
             })
             .collect();
         routers.sort_by(|left, right| {
@@ -106,17 +106,17 @@ impl Table {
     pub fn errors(&self) -> BTreeMap<String, Vec<String>> {
         let mut errors: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut served = BTreeSet::new();
-        for listed in self.router_statuses() {
-            if let State::NotServed(reason) = &listed.state
-                && !listed.has_conflict
-                && listed.spec.rule.as_ref().err() != Some(reason)
+        for router in self.router_statuses() {
+            if let State::NotServed(reason) = &router.state
+                && !router.has_conflict
+                && router.spec.rule.as_ref().err() != Some(reason)
             {
                 continue;
             }
-            served.insert(&listed.service);
-            if listed.state != State::Serves {
-                let error = format!("router {} is {}", listed.spec.name, listed.state);
-                errors.entry(listed.service.clone()).or_default().push(error);
+            served.insert(&router.service);
+            if router.state != State::Serves {
+                let error = format!("router {} is {}", router.spec.name, router.state);
+                errors.entry(router.service.clone()).or_default().push(error);
             }
         }
         for problem in self.problems() {
@@ -136,9 +136,9 @@ impl Table {
         let routers = self
             .router_statuses()
             .iter()
-            .filter(|listed| listed.ports.https && (listed.has_conflict || is_served(&listed.state)));
-        let hosts = routers.map(|listed| {
-            let spec = &listed.spec;
+            .filter(|router| router.ports.https && (router.has_conflict || is_served(&router.state)));
+        let hosts = routers.map(|router| {
+            let spec = &router.spec;
             let domains = spec
                 .tls
                 .as_ref()
@@ -153,9 +153,9 @@ impl Table {
             let is_routed = |name: &&String| spec.rule.as_ref().is_ok_and(|rule| rule.may_match(name));
             TlsHosts {
                 router: spec.name.clone(),
-                service: listed.service.clone(),
-                stack: listed.stack.clone(),
-                is_one: domains.is_some(),
+                service: router.service.clone(),
+                stack: router.stack.clone(),
+                shares_certificate: domains.is_some(),
                 routed: names.iter().filter(is_routed).cloned().collect(),
                 names,
                 others,
@@ -168,12 +168,12 @@ impl Table {
         let routers = self
             .router_statuses()
             .iter()
-            .filter(|listed| !listed.ports.unknown.is_empty());
-        let problems = routers.map(|listed| {
-            let names = listed.ports.unknown.join(", ");
+            .filter(|router| !router.ports.unknown.is_empty());
+        let problems = routers.map(|router| {
+            let names = router.ports.unknown.join(", ");
             let text = format!("the gateway does not know the entry point `{names}`; define it with the setting skep.gateway.entrypoints");
-            let label = format!("traefik.http.routers.{}.entrypoints", listed.spec.name);
-            Problem { service: listed.service.clone(), ..Problem::new(Severity::Warning, label, text) }
+            let label = format!("traefik.http.routers.{}.entrypoints", router.spec.name);
+            Problem::new(Severity::Warning, label, text).for_service(&router.service)
         });
         problems.collect()
     }
@@ -189,10 +189,7 @@ fn unorderable_name_problems(hosts: &TlsHosts) -> impl Iterator<Item = Problem> 
         } else {
             format!("no certificate can be ordered for {name}, which is no public name. Set one of your own")
         };
-        Problem {
-            service: hosts.service.clone(),
-            ..Problem::new(Severity::Warning, label, text)
-        }
+        Problem::new(Severity::Warning, label, text).for_service(&hosts.service)
     })
 }
 

@@ -85,11 +85,9 @@ impl Settings {
                     |near| format!("there is no such setting; is it `{near}`?"),
                 )),
             };
-            problems.extend(
-                result
-                    .err()
-                    .map(|error| Problem::new(Severity::Error, label, error)),
-            );
+            if let Err(error) = result {
+                problems.push(Problem::new(Severity::Error, label, error));
+            }
         }
         (settings, problems)
     }
@@ -113,17 +111,10 @@ impl Settings {
             "constraint" => self.constraint = Some(value.to_string()).filter(|value| !value.is_empty()),
             "strict" => self.is_strict = labels::flag(value)?,
             "redirect" => self.redirects = labels::flag(value)?,
-            "https-port" => {
-                let port = value.parse().ok().filter(|port| *port != 0);
-                self.https_port = port.ok_or_else(|| format!("`{value}` is no port"))?;
-            }
+            "https-port" => self.https_port = labels::parse_port(value)?,
             "trusted-ips" => {
-                self.trusted = TrustedProxies(
-                    labels::list(value)
-                        .into_iter()
-                        .map(parse_network)
-                        .collect::<Result<_, _>>()?,
-                );
+                let networks = labels::list(value).into_iter().map(parse_network);
+                self.trusted = TrustedProxies(networks.collect::<Result<_, _>>()?);
             }
             "wildcards" => {
                 let names = labels::list(value).into_iter().map(|name| {
@@ -185,7 +176,7 @@ pub fn can_be_ordered(name: &str) -> bool {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    let is_address = name.parse::<std::net::IpAddr>().is_ok();
+    let is_address = name.parse::<IpAddr>().is_ok();
     !is_address && name.contains('.') && name.len() <= 253 && name.split('.').all(is_label)
 }
 

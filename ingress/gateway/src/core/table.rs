@@ -19,7 +19,7 @@ use super::label_problem::Problem;
 use super::labels::ParsedLabels;
 pub use super::labels::{Scheme, Sticky};
 use super::middlewares::resolve::Resolver;
-use super::request::Request;
+use super::request::{Request, split_port};
 use super::request_counters::Meters;
 use super::rule::MatchInput;
 use super::settings::Settings;
@@ -180,10 +180,7 @@ impl Table {
 
     fn to_https(&self, request: &Request<'_>) -> RouteDecision<'_> {
         let authority = request.authority();
-        let host = authority
-            .rfind(':')
-            .filter(|at| !authority[*at..].contains(']'))
-            .map_or(&*authority, |at| &authority[..at]);
+        let (host, _) = split_port(&authority);
         let port = self.catalog.settings.https_port;
         let authority = if port == 443 {
             host.to_string()

@@ -3,7 +3,7 @@
 
 use skep_fuzz::{Format, Target, reach};
 
-use crate::core::request_target::frames::FrameRewriter;
+use crate::core::request_target::http2_frames::FrameRewriter;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD: usize = 9;

@@ -116,7 +116,15 @@ impl Server {
     /// header.
     async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, ConnectionPermit)> {
         let limits = &self.gateway.limits;
-        let is_trusted = |address| self.gateway.state.load().trusted.contains(address);
+        let is_trusted = |address| {
+            self.gateway
+                .state
+                .load()
+                .table
+                .settings()
+                .trusted
+                .contains(address)
+        };
         if !is_trusted(peer) {
             return Some((peer, limits.admit(peer, false)?));
         }

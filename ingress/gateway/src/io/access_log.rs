@@ -94,7 +94,7 @@ fn write(receiver: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl 
             block.extend_from_slice(&line);
             block.push(b'\n');
         }
-        // A write error is ignored, because it means that nobody is reading the log.
+        // A write error is ignored, because it means that the log has no reader.
         output.write_all(&block).and_then(|()| output.flush()).ok();
         unwritten.fetch_sub(block.len(), Ordering::Relaxed);
         block.clear();

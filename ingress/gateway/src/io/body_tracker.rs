@@ -115,7 +115,7 @@ impl BodyTracker {
             } else if has_yielded || self.is_bulk.load(Ordering::Relaxed) {
                 self.waker.register(context.waker());
                 let bytes = self.backlog.load(Ordering::Relaxed);
-                backlog.take_if(|load| load.bytes != bytes);
+                backlog.take_if(|reservation| reservation.bytes != bytes);
                 backlog.get_or_insert_with(|| self.account.reserve(bytes));
             } else {
                 // Yield once, so that the chunk can be sent before the body counts as stuck. An HTTP/2

@@ -26,7 +26,7 @@ use self::http2_throttle::Burst;
 use super::body_tracker::UnsentGuard;
 use super::memory_budget::MemoryAccount;
 use crate::core::request_target::RequestLine;
-use crate::core::request_target::frames::FrameRewriter;
+use crate::core::request_target::http2_frames::FrameRewriter;
 pub use shared_state::{ConnectionState, Phase};
 pub use socket::Socket;
 

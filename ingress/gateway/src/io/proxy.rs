@@ -47,23 +47,27 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn new(gateway: Arc<Gateway>) -> Proxy {
-        let mut compressing = HttpModules::new();
-        compressing.add_module(Box::new(compression::Builder));
+        let mut compression_modules = HttpModules::new();
+        compression_modules.add_module(Box::new(compression::Builder));
         Proxy {
             gateway,
-            compression_modules: compressing,
+            compression_modules,
         }
     }
 
     /// Whether the request has retries left, and there is a task that it has not tried.
     fn can_retry(&self, ctx: &ProxyContext) -> bool {
         let state = self.gateway.state.load();
-        let others = usize::try_from(ctx.changes.attempts)
-            .unwrap_or(usize::MAX)
-            .max(MIN_RETRIES);
+        let retries = (ctx.changes.retries as usize).max(MIN_RETRIES);
         let target = ctx.target(&state.table);
-        ctx.tried.len() <= others && target.is_some_and(|target| state.tasks.has_untried(target, &ctx.tried))
+        ctx.tried.len() <= retries && target.is_some_and(|target| state.tasks.has_untried(target, &ctx.tried))
     }
+}
+
+/// Whether the client has been sent the head of the final response.
+fn has_responded(session: &Session) -> bool {
+    let response = session.response_written();
+    response.is_some_and(|response| !response.status.is_informational())
 }
 
 #[async_trait]
@@ -98,10 +102,13 @@ impl ProxyHttp for Proxy {
 
     async fn upstream_peer(&self, session: &mut Session, ctx: &mut ProxyContext) -> Result<Box<HttpPeer>> {
         let state = self.gateway.state.load();
-        let none = || Error::new(ErrorType::HTTPStatus(503));
-        let target = ctx.target(&state.table).ok_or_else(none)?;
+        let no_task = || Error::new(ErrorType::HTTPStatus(503));
+        let target = ctx.target(&state.table).ok_or_else(no_task)?;
         let headers = &session.req_header().headers;
-        let (active, address) = state.tasks.choose(target, headers, &ctx.tried).ok_or_else(none)?;
+        let (active, address) = state
+            .tasks
+            .choose(target, headers, &ctx.tried)
+            .ok_or_else(no_task)?;
         let peer = active.peer(
             address,
             target.scheme,
@@ -165,9 +172,6 @@ impl ProxyHttp for Proxy {
         ctx: &mut ProxyContext,
         is_reused: bool,
     ) -> BError {
-        let has_responded = session
-            .response_written()
-            .is_some_and(|response| !response.status.is_informational());
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
         // The request is known to be unprocessed if the task says so (HTTP/2), or if the TCP counters show
@@ -176,7 +180,7 @@ impl ProxyHttp for Proxy {
             || ctx.sent.take().is_some_and(|sent| sent.is_undelivered());
         let may_repeat = is_unprocessed || session.req_header().method.is_idempotent();
         let is_buffered = !session.as_downstream().retry_buffer_truncated();
-        if has_responded || !is_broken || !may_repeat || !is_buffered {
+        if has_responded(session) || !is_broken || !may_repeat || !is_buffered {
             error.set_retry(false);
             return error;
         }
@@ -280,11 +284,8 @@ impl ProxyHttp for Proxy {
             ctx.check_response_size(size)?;
         }
         forwarding_headers::remove_response_hop_by_hop(response);
-        if let Some(changes) = ctx
-            .run
-            .as_ref()
-            .map(|run| run.response(response.status, &response.headers))
-        {
+        if let Some(run) = &ctx.run {
+            let changes = run.response(response.status, &response.headers);
             if let Some(page) = changes.page
                 && let Some(reply) = self
                     .gateway
@@ -336,10 +337,9 @@ impl ProxyHttp for Proxy {
         ctx: &mut ProxyContext,
     ) -> FailToProxy {
         let status = error_status(error);
-        let has_responded = session
-            .response_written()
-            .is_some_and(|response| !response.status.is_informational());
-        if let Some(status) = status.filter(|_| !has_responded) {
+        if let Some(status) = status
+            && !has_responded(session)
+        {
             let reply = match ctx.reply.take() {
                 Some(reply) => reply,
                 None => self.gateway.error_reply(session.req_header(), ctx, status).await,
@@ -356,10 +356,8 @@ impl ProxyHttp for Proxy {
     }
 
     async fn logging(&self, session: &mut Session, error: Option<&Error>, ctx: &mut ProxyContext) {
-        if let Some(connection) = ctx
-            .connection
-            .as_ref()
-            .filter(|_| session.as_downstream().is_http2())
+        if let Some(connection) = &ctx.connection
+            && session.as_downstream().is_http2()
             && error.is_some_and(|error| error_status(error).is_none())
         {
             connection.count_cancelled();

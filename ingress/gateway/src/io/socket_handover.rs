@@ -1,5 +1,5 @@
-//! Passes the listening sockets from the supervisor to a worker, and tells the supervisor when the worker is
-//! ready.
+//! Passes the listening sockets from the supervisor to a worker, and notifies the supervisor when the worker
+//! is ready.
 //!
 //! The worker's standard input is a Unix socket. The supervisor sends one message on it, with the listening
 //! sockets attached (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The
@@ -70,8 +70,7 @@ pub fn send(channel: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
 /// Receives the sockets from the supervisor. Also returns the control socket, on which the worker sends
 /// [`READY`].
 pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
-    let failed = |error: io::Error| Error::Receive(error);
-    let channel = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
+    let channel = io::stdin().as_fd().try_clone_to_owned().map_err(Error::Receive)?;
     let mut letters = [0; MAX_FDS];
     let mut space = [MaybeUninit::uninit(); CMSG_SPACE];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -81,7 +80,7 @@ pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
         &mut ancillary,
         RecvFlags::CMSG_CLOEXEC,
     );
-    let message = message.map_err(|error| failed(error.into()))?;
+    let message = message.map_err(|error| Error::Receive(error.into()))?;
     let mut sockets: Vec<OwnedFd> = Vec::new();
     for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(more) = message {

@@ -1,12 +1,12 @@
 //! The state that all threads of a worker share: the limits, and the configuration that the agent sent last.
-//! The configuration is replaced as a whole and read without a lock.
+//! The configuration is replaced atomically, and is read without a lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use http::HeaderValue;
+use jiff::Timestamp;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
@@ -17,7 +17,6 @@ use super::password_queue::PasswordQueue;
 use super::subrequest::SubrequestClient;
 use super::upstream::Tasks;
 use crate::core::deny_list::DenyList;
-use crate::core::settings::{Settings, TrustedProxies};
 use crate::core::table::Table;
 use crate::feed::{DenyUpdate, Feed, Labels};
 
@@ -59,8 +58,6 @@ pub struct State {
     pub table: Table,
     pub tasks: Tasks,
     pub certificates: Certificates,
-    /// The proxies in front of the gateway whose forwarding headers are trusted.
-    pub trusted: TrustedProxies,
     pub logs_access: bool,
     /// The responses to ACME http-01 challenges, by token.
     pub challenges: HashMap<String, String>,
@@ -70,8 +67,7 @@ impl State {
     /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused
     /// from `previous`, with their counters.
     pub fn new(feed: &Feed, previous: &State) -> (State, Vec<String>) {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
+        let now = Timestamp::now().as_second();
         let (certificates, mut problems) = Certificates::new(feed, now, &previous.certificates);
         let logs_access = logs_access(&feed.settings).unwrap_or_else(|problem| {
             problems.push(problem);
@@ -84,8 +80,6 @@ impl State {
             table: Table::new(feed, Some(&previous.table)),
             tasks: Tasks::new(feed, &previous.tasks),
             certificates,
-            // Ignore invalid settings here, because the routing table reports them.
-            trusted: Settings::read(&feed.settings).0.trusted,
             logs_access,
             challenges: challenges.collect(),
         };

@@ -23,7 +23,7 @@ use tracing::warn;
 
 use crate::core::request::{Subrequest, Subresponse};
 
-/// The timeout for a whole subrequest.
+/// The total timeout for a subrequest, including DNS and the response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response body, in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;

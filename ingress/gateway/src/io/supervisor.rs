@@ -39,7 +39,7 @@ pub struct Options {
 }
 
 /// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have
-/// been told to stop sending new connections.
+/// been notified to stop sending new connections.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -92,15 +92,12 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let listeners = bind(options.http, options.https)?;
-    let current = None;
-    let next = None;
-    let draining = Vec::new();
     let mut supervisor = Supervisor {
         options,
         listeners,
-        current,
-        next,
-        draining,
+        current: None,
+        next: None,
+        draining: Vec::new(),
         broken: None,
     };
     loop {
@@ -189,8 +186,7 @@ impl Supervisor {
             if let Some(next) = self.next.take_if(|worker| worker.process == process) {
                 self.mark_broken(&next);
             }
-            let current = self.current.take_if(|worker| worker.process == process);
-            if let Some(current) = current {
+            if let Some(current) = self.current.take_if(|worker| worker.process == process) {
                 warn!("the worker ended ({status:?}); another one starts");
                 // A worker that fails at once is restarted only at the next tick, so that it does not keep
                 // the machine busy.
@@ -203,7 +199,7 @@ impl Supervisor {
 }
 
 impl Worker {
-    /// Asks the worker to accept no more connections, and to exit after its last connection.
+    /// Signals the worker to accept no more connections, and to exit after its last connection.
     fn drain(&self) {
         self.send_signal(Signal::SIGTERM);
     }

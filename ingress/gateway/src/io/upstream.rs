@@ -44,7 +44,7 @@ pub struct Tasks {
 pub struct Task {
     pub id: String,
     /// The value of the sticky cookie that names this task. All gateways compute the same value.
-    cookie: String,
+    pub cookie: String,
     /// The task's key in pingora's connection pool. It keeps the connections of different tasks apart, even
     /// if a task gets the address of a former task.
     group: u64,
@@ -82,10 +82,8 @@ impl Tasks {
         });
         let by_id = ids.map(|id| {
             let existing = previous.by_id.get(id).cloned();
-            (
-                id.clone(),
-                existing.unwrap_or_else(|| Arc::new(Task::new(id, hasher.hash_one(id)))),
-            )
+            let task = existing.unwrap_or_else(|| Arc::new(Task::new(id, hasher.hash_one(id))));
+            (id.clone(), task)
         });
         Tasks {
             by_id: by_id.collect(),
@@ -163,15 +161,12 @@ impl Tasks {
 impl Task {
     fn new(id: &str, group: u64) -> Task {
         let hash = digest(&SHA256, id.as_bytes());
-        let cookie = hex::encode(&hash.as_ref()[..8]);
-        let open = AtomicU32::new(0);
-        let cooldown_until = AtomicU64::new(0);
         Task {
             id: id.to_owned(),
-            cookie,
+            cookie: hex::encode(&hash.as_ref()[..8]),
             group,
-            open_requests: open,
-            cooldown_until,
+            open_requests: AtomicU32::new(0),
+            cooldown_until: AtomicU64::new(0),
         }
     }
 }
@@ -180,10 +175,6 @@ impl ActiveRequest {
     fn new(task: Arc<Task>, needs_cookie: bool) -> ActiveRequest {
         task.open_requests.fetch_add(1, Ordering::Relaxed);
         ActiveRequest { task, needs_cookie }
-    }
-
-    pub fn cookie(&self) -> &str {
-        &self.task.cookie
     }
 
     /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol

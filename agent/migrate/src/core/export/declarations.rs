@@ -2,17 +2,14 @@
 //! services refer to.
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use skep_model::{VNI_OPTION, predefined_name};
 
-use super::values::{
-    Setting, array_mut, identity, put, remaining, take, take_key, text, translate, unless_zero,
-};
-
-/// The label with the name of the stack that an object belongs to.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+use super::values::{Setting, array_mut, put, remaining, take, take_key, text, translate, unless_zero};
+use crate::core::service_groups::STACK_LABEL;
 
 const NETWORK: &[Setting] = &[
     ("/Driver", "driver", identity),

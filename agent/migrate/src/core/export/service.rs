@@ -1,12 +1,15 @@
 //! Converts a service's spec into its entry in a stack file. Settings that only need renaming are listed in
 //! the tables below.
 
+use std::convert::identity;
+
 use serde_json::{Map, Value, json};
 
-use super::declarations::{Declarations, STACK_LABEL};
+use super::declarations::Declarations;
 use super::values::{
-    Setting, array_mut, cpus, duration, identity, put, size, take, take_key, text, translate, unless_zero,
+    Setting, array_mut, cpus, duration, put, size, take, take_key, text, translate, unless_zero,
 };
+use crate::core::service_groups::STACK_LABEL;
 
 /// The label in which the CLI records the image as written in the stack file.
 const IMAGE_LABEL: &str = "com.docker.stack.image";

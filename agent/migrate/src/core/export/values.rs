@@ -85,10 +85,6 @@ fn paths(value: &Value) -> Vec<String> {
     }
 }
 
-pub fn identity(value: Value) -> Value {
-    value
-}
-
 /// Omits zero and false. Used for settings that have these as their default.
 pub fn unless_zero(value: Value) -> Value {
     if value == false || value.as_f64() == Some(0.0) {

@@ -9,20 +9,14 @@ use super::shared_messages::{annotations, meta, platform, resources};
 use crate::core::protobuf::Message;
 
 pub fn node(node: &mut Message) -> Node {
-    let (state, status_address) = node.message(5, "Status", |status| {
+    let (state, status_address) = node.partial_message(5, "Status", |status| {
         use NodeState::*;
-        let parsed = (
-            status.enumeration(1, &[Unknown, Down, Ready, Disconnected]),
-            status.string(3),
-        );
-        status.skip_rest();
-        parsed
+        let state = status.enumeration(1, &[Unknown, Down, Ready, Disconnected]);
+        (state, status.string(3))
     });
     // Read the advertised address, because the `Status` of a manager often has only 0.0.0.0 or 127.0.0.1.
-    let advertised = node.message(6, "ManagerStatus", |status| {
-        let address = status.string(2).parse::<SocketAddr>().ok();
-        status.skip_rest();
-        address
+    let advertised = node.partial_message(6, "ManagerStatus", |status| {
+        status.string(2).parse::<SocketAddr>().ok()
     });
     let parsed = Node {
         id: node.string(1).into(),
@@ -53,11 +47,8 @@ fn spec(spec: &mut Message) -> NodeSpec {
 
 fn description(description: &mut Message) -> NodeDescription {
     let resources = description.message(3, "Resources", resources);
-    let (engine_version, engine_labels) = description.message(4, "Engine", |engine| {
-        let parsed = (engine.string(1), engine.labels(2));
-        engine.skip_rest();
-        parsed
-    });
+    let (engine_version, engine_labels) =
+        description.partial_message(4, "Engine", |engine| (engine.string(1), engine.labels(2)));
     let parsed = NodeDescription {
         hostname: description.string(1),
         platform: description.optional(2, "Platform", platform),

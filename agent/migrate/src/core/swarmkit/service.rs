@@ -37,21 +37,12 @@ pub fn service(service: &mut Message) -> OldService {
         created_at: meta(service).created_at,
         spec: service.message(3, "Spec", spec),
         previous_spec: previous.and_then(|(spec, issues)| issues.is_empty().then_some(spec)),
-        ports: service.message(4, "Endpoint", |endpoint| {
-            let ports = endpoint.list(2, "Ports", port);
-            endpoint.skip_rest();
-            ports
+        ports: service.partial_message(4, "Endpoint", |endpoint| endpoint.list(2, "Ports", port)),
+        is_being_updated: service.partial_message(5, "UpdateStatus", |status| {
+            UNFINISHED_UPDATE_STATES.contains(&status.uint64(1))
         }),
-        is_being_updated: service.message(5, "UpdateStatus", |status| {
-            let state = status.uint64(1);
-            status.skip_rest();
-            UNFINISHED_UPDATE_STATES.contains(&state)
-        }),
-        job_iteration: service.message(12, "JobStatus", |status| {
-            let iteration = status.wrapped(1);
-            status.skip_rest();
-            iteration.unwrap_or_default()
-        }),
+        job_iteration: service
+            .partial_message(12, "JobStatus", |status| status.wrapped(1).unwrap_or_default()),
     }
 }
 

@@ -34,21 +34,24 @@ impl OldTask {
     pub fn is_desired(&self) -> bool {
         self.desired_state <= TaskState::Complete
     }
+
+    /// Whether the task runs, and should keep running.
+    pub fn is_running(&self) -> bool {
+        self.is_desired() && self.status.state() == TaskState::Running
+    }
 }
 
 pub fn task(task: &mut Message) -> OldTask {
     let parsed = OldTask {
         id: task.string(1).into(),
         created_at: meta(task).created_at,
-        standalone_container: task.message(3, "Spec", |spec| {
-            let container = spec.optional(8, "Attachment", |attachment| attachment.string(1));
-            spec.skip_rest();
-            container
+        standalone_container: task.partial_message(3, "Spec", |spec| {
+            spec.optional(8, "Attachment", |attachment| attachment.string(1))
         }),
         service_id: task.string(4).into(),
         slot: task.uint64(5),
         node_id: task.string(6).into(),
-        status: task.message(9, "Status", status),
+        status: task.partial_message(9, "Status", status),
         desired_state: state(task, 10),
         networks: task.list(11, "Networks", network_name),
         job_iteration: task.wrapped(16).unwrap_or_default(),
@@ -67,7 +70,7 @@ fn state(message: &mut Message, tag: u64) -> TaskState {
 }
 
 fn status(status: &mut Message) -> TaskStatus {
-    let parsed = TaskStatus {
+    TaskStatus {
         timestamp: status.nanos(1).unwrap_or_default(),
         state: state(status, 2).into(),
         message: status.string(3),
@@ -81,9 +84,7 @@ fn status(status: &mut Message) -> TaskStatus {
             }
         }),
         ..TaskStatus::default()
-    };
-    status.skip_rest();
-    parsed
+    }
 }
 
 fn network_name(attachment: &mut Message) -> String {

@@ -3,10 +3,9 @@
 
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::secret_config::references;
-use skep_orchestrator::state::networks_of;
 
 use super::builder::{Builder, builtin};
+use crate::core::import::dependency_ids;
 use crate::core::loss_notes::Loss;
 use crate::core::swarmkit::OldService;
 
@@ -42,9 +41,7 @@ impl Builder<'_> {
     fn create_service(&mut self, old: &OldService) -> Result<(), String> {
         let id = old.id.clone();
         let spec = self.translate_spec(&old.spec);
-        let networks = networks_of(&spec).iter().map(|network| network.target.as_str());
-        let payloads = references(&spec.task.container).map(|(_, reference)| reference.id.as_str());
-        if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
+        if let Some(missing) = dependency_ids(&spec).find(|id| !self.exists(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
         // Create the service with its old port numbers, then update it to the real spec. The update keeps an

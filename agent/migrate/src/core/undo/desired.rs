@@ -10,13 +10,13 @@ use skep_orchestrator::secret_config;
 use skep_orchestrator::state::{
     ClusterState, has_ended, is_job, mode_of, node_name, replicas_of, should_run,
 };
-use skep_orchestrator::{constraint, cron, floating_ip, imported_services};
+use skep_orchestrator::{cron, floating_ip, imported_services};
 
 use super::normalized::{Dependency, NormalizedState};
 use super::scope::Scope;
 use super::skep_only_features;
 use crate::core::loss_notes::{Loss, Notes};
-use crate::core::service_requirements::has_host_data;
+use crate::core::service_requirements::{has_host_data, is_global, meets_constraints};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
 
@@ -49,11 +49,11 @@ impl DesiredState {
             .collect();
         objects.networks.retain(|name, network| {
             let is_used = !network.spec.ingress && used.contains(&Dependency::Network(name.clone()));
-            is_used || scope.has_network(&network.spec)
+            is_used || scope.is_everything()
         });
         objects.payloads.retain(|(kind, name), spec| {
             used.contains(&Dependency::Payload(*kind, name.clone()))
-                || (scope.has_stack_of(&spec.labels) && !secret_config::is_internal(spec))
+                || (scope.is_everything() && !secret_config::is_internal(spec))
         });
         let mut desired = DesiredState {
             objects,
@@ -67,7 +67,10 @@ impl DesiredState {
             }
         }
         desired.resolve_port_conflicts(notes);
-        desired.resolve_subnet_conflicts(current, scope, notes);
+        // A full undo replaces or removes all of Docker's networks, so no subnet stays taken.
+        if !scope.is_everything() {
+            desired.resolve_subnet_conflicts(current, notes);
+        }
         desired
     }
 
@@ -76,7 +79,7 @@ impl DesiredState {
         let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
         let is_live = tasks().any(|task| should_run(task) && !has_ended(task));
         let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
-        let may_end = is_job(spec) || condition.is_some_and(|own| own != RestartCondition::Any);
+        let may_end = is_job(spec) || condition.is_some_and(|condition| condition != RestartCondition::Any);
         let name = spec.name.clone();
         if mode_of(spec) == "replicated" && replicas_of(spec) == 0 {
             return;
@@ -122,7 +125,7 @@ impl DesiredState {
 
     /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts
     /// a network whose subnet is taken, but never starts its tasks.
-    fn resolve_subnet_conflicts(&mut self, current: &NormalizedState, scope: &Scope, notes: &mut Notes) {
+    fn resolve_subnet_conflicts(&mut self, current: &NormalizedState, notes: &mut Notes) {
         let subnets = |network: &Network| -> Vec<IpNet> {
             let configs = network
                 .spec
@@ -131,10 +134,7 @@ impl DesiredState {
                 .filter(|_| !network.spec.is_node_local());
             configs.filter_map(|config| config.subnet.parse().ok()).collect()
         };
-        let is_unchanged = |network: &&Network| {
-            let is_removed = scope.prune && scope.has_network(&network.spec);
-            !is_removed && !self.objects.networks.contains_key(&network.spec.name)
-        };
+        let is_unchanged = |network: &&Network| !self.objects.networks.contains_key(&network.spec.name);
         let taken: Vec<IpNet> = current
             .networks
             .values()
@@ -171,7 +171,7 @@ fn map_node_ids(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
         .task
         .placement
         .iter_mut()
-        .flat_map(|mapped| &mut mapped.constraints);
+        .flat_map(|placement| &mut placement.constraints);
     for text in constraints.filter(|text| text.trim_start().starts_with("node.id")) {
         let named = skep.nodes.values().find(|node| text.contains(node.id.as_str()));
         if let Some((node, mapped)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
@@ -189,7 +189,7 @@ fn pin_to_data(
     notes: &mut Notes,
 ) {
     let has_data = stays_with_data(service) || has_host_data(spec) && !is_job(spec);
-    if !has_data || mode_of(spec).starts_with("global") {
+    if !has_data || is_global(spec) {
         return;
     }
     let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
@@ -205,12 +205,6 @@ fn pin_to_data(
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
     // Check the constraints against the labels that the nodes will have after the undo.
-    let constraints = service
-        .spec
-        .task
-        .placement
-        .as_ref()
-        .map_or(&[][..], |other| &other.constraints);
     let is_known = |other: &&Node| {
         skep.nodes
             .values()
@@ -218,7 +212,7 @@ fn pin_to_data(
     };
     let all = skep.nodes.values().map(AsRef::as_ref);
     let all = all.chain(docker.nodes.iter().filter(|other| !is_known(other)));
-    let fitting = all.filter(|node| constraint::first_unmet(constraints, node).is_none());
+    let fitting = all.filter(|node| meets_constraints(&service.spec, node));
     let others: BTreeSet<&str> = fitting
         .map(node_name)
         .filter(|name| !with_data.contains(name))

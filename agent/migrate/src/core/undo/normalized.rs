@@ -8,7 +8,6 @@ use skep_orchestrator::secret_config::references;
 use skep_orchestrator::service_defaults;
 use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
 
-use crate::core::service_groups::STACK_LABEL;
 use crate::core::translate::with_allocated_ports;
 
 /// A placement constraint that no node meets, used to keep a service's tasks from starting. The next
@@ -65,27 +64,22 @@ impl NormalizedState {
     /// network.
     pub fn dependencies(&self, spec: &ServiceSpec) -> BTreeSet<Dependency> {
         let networks = spec.task.networks.iter().map(|attachment| &attachment.target);
-        let ingress = self.networks.iter().filter(|(_, network)| {
-            network.spec.ingress
-                && spec
-                    .endpoint
-                    .as_ref()
-                    .is_some_and(|value| uses_ingress(&value.ports))
-        });
+        let endpoint = spec.endpoint.as_ref();
+        let is_in_mesh = endpoint.is_some_and(|endpoint| uses_ingress(&endpoint.ports));
+        let ingress = self
+            .networks
+            .iter()
+            .filter(|(_, network)| network.spec.ingress && is_in_mesh);
         let networks = networks
             .map(NetworkId::as_str)
             .chain(ingress.map(|(name, _)| name.as_str()));
         let payloads = references(&spec.task.container)
-            .map(|(kind, value)| Dependency::Payload(kind, value.name.clone()));
+            .map(|(kind, reference)| Dependency::Payload(kind, reference.name.clone()));
         networks
             .map(|name| Dependency::Network(name.to_string()))
             .chain(payloads)
             .collect()
     }
-}
-
-pub fn stack_of(labels: &Labels) -> Option<&String> {
-    labels.get(STACK_LABEL)
 }
 
 fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {

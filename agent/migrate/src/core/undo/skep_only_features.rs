@@ -84,7 +84,7 @@ pub fn add_notes(
             notes.differences.push(text);
         }
     }
-    if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.settings) {
+    if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.is_everything()) {
         note_objects(skep, desired, notes);
         note_settings(cluster, &docker.cluster, notes);
     }
@@ -167,36 +167,24 @@ fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
 
 /// The major version of the node's Docker Engine.
 fn engine_version(node: &Node) -> Option<u32> {
-    node.description
-        .as_ref()?
-        .engine_version
-        .split('.')
-        .next()?
-        .parse()
-        .ok()
+    let version = &node.description.as_ref()?.engine_version;
+    version.split('.').next()?.parse().ok()
 }
 
 /// Returns the task's options that older Engines silently drop, each with the first Engine version that
 /// supports it (moby's API changelog).
 fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
     let container = &task.container;
-    let security = container.privileges.as_ref();
-    let security = security
-        .is_some_and(|value| value.no_new_privileges || value.seccomp.is_some() || value.app_armor.is_some());
-    let start_interval = container
-        .healthcheck
-        .as_ref()
-        .is_some_and(|value| value.start_interval != 0);
-    let subpath = container
-        .mounts
-        .iter()
-        .any(|value| !value.volume.subpath.is_empty());
-    let tmpfs = container
-        .mounts
-        .iter()
-        .any(|value| !value.tmpfs.options.is_empty());
-    let swap = task.resources.as_ref();
-    let swap = swap.is_some_and(|value| value.swap.is_some() || value.memory_swappiness.is_some());
+    let security = container.privileges.as_ref().is_some_and(|privileges| {
+        privileges.no_new_privileges || privileges.seccomp.is_some() || privileges.app_armor.is_some()
+    });
+    let healthcheck = container.healthcheck.as_ref();
+    let start_interval = healthcheck.is_some_and(|check| check.start_interval != 0);
+    let mounts = &container.mounts;
+    let subpath = mounts.iter().any(|mount| !mount.volume.subpath.is_empty());
+    let tmpfs = mounts.iter().any(|mount| !mount.tmpfs.options.is_empty());
+    let resources = task.resources.as_ref();
+    let swap = resources.is_some_and(|limits| limits.swap.is_some() || limits.memory_swappiness.is_some());
     let all = [
         (security, "seccomp, AppArmor and no-new-privileges", 25),
         (start_interval, "the start interval of health checks", 25),

@@ -43,12 +43,12 @@ impl Migrator {
     pub async fn verify(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let compared = retry(timeout, async || {
             let skep = self.observe().await?.skep;
-            let inventories = self.inventories(|_| HostRequest::Inventory).await?;
+            let inventories = self.inventories().await?;
             verify::compare(&self.record.baseline, &skep, &inventories)
         });
         compared.await.context(verify::FAILED)?;
         say!("\n{}", verify::PASSED);
-        self.release().await?;
+        self.broadcast(HostRequest::Release).await?;
         self.record.baseline = Default::default();
         self.record.store(&self.swarm_dir)
     }

@@ -11,11 +11,12 @@ use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::Swarm;
 use crate::core::downtime::{self, Container, Downtime, HostMeasurements};
 use crate::core::forwarded_ports::plan_notes;
+use crate::core::multi_host_steps::{MigrationState, Step};
+use crate::core::plan_output;
 use crate::core::service_groups::{Group, groups};
 use crate::core::service_requirements::in_both_swarms;
 use crate::core::serving_swarm::not_running;
-use crate::core::steps::{MigrationState, Step};
-use crate::engine::in_place::saved_swarm_dir;
+use crate::engine::docker_daemon::saved_swarm_dir;
 use crate::engine::swarm_dir_backup::backup_path;
 
 /// The downtime measurements of each host, by node id.
@@ -28,15 +29,15 @@ pub fn plan(
     measured: &Measurements,
     until: Option<&str>,
 ) -> String {
-    let sides = observed.migration_state(&migrator.record);
+    let migration = observed.migration_state(&migrator.record);
     let state = &observed.docker.backup.state;
-    let mut steps = sides.steps(until);
+    let mut steps = migration.steps(until);
     let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
     steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
     let numbered = steps.iter().zip(1..).map(|(current, number)| {
         format!(
             "{number}. {}",
-            step(&sides, current, Some(measured)).replace('\n', "\n   ")
+            step(&migration, current, Some(measured)).replace('\n', "\n   ")
         )
     });
     let both = in_both_swarms(state);
@@ -50,19 +51,18 @@ pub fn plan(
         .hosts
         .iter()
         .filter(|host| !host.address.is_ipv4());
-    meanwhile.extend(
-        without_ipv4.map(|host| format!("{} has an IPv6 address, and passes no ports on", host.name)),
-    );
+    meanwhile
+        .extend(without_ipv4.map(|host| format!("{} has an IPv6 address, and forwards no ports", host.name)));
     let first = steps.first().filter(|_| migrator.record.moved.is_empty());
     if let Some(Step::Switch { hosts, .. }) = first
         && !migrator.record.hosts_by_id(hosts).any(Host::is_manager)
     {
-        let names = sides.names(hosts);
+        let names = migration.names(hosts);
         meanwhile.push(format!(
             "a worker ({names}) manages Skep's swarm and holds its secrets, until a manager has moved"
         ));
     }
-    migrator.reader.plan(&observed.old, &observed.docker)
+    plan_output::render(&observed.old, &observed.docker)
         + &section("During the move", meanwhile)
         + &section("Steps", numbered.collect())
 }
@@ -82,7 +82,7 @@ fn titles(state: &ClusterState, predicate: impl Fn(&Group) -> bool) -> impl Iter
 }
 
 /// Describes a step. With `measured`, each pause includes its estimated duration.
-pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>) -> String {
+pub fn step(migration: &MigrationState, step: &Step, measured: Option<&Measurements>) -> String {
     let (hosts, groups) = match step {
         Step::Overlap(groups) => {
             let lines = groups.iter().map(|group| format!("\n  {}", group.title()));
@@ -95,15 +95,16 @@ pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>
     };
     let head = match hosts.len() {
         0 => "No host moves.".to_string(),
-        1 => format!("{} moves.", sides.names(hosts)),
-        _ => format!("{} move together.", sides.names(hosts)),
+        1 => format!("{} moves.", migration.names(hosts)),
+        _ => format!("{} move together.", migration.names(hosts)),
     };
     let line = |group: &Group| {
-        let data = match sides.names(&sides.data_hosts(group)) {
+        let data = match migration.names(&migration.data_hosts(group)) {
             names if names.is_empty() => String::new(),
             names => format!("; its data is on {names}"),
         };
-        let time = measured.map(|measured| format!(" for {}", estimate_pause(sides, hosts, group, measured)));
+        let time =
+            measured.map(|measured| format!(" for {}", estimate_pause(migration, hosts, group, measured)));
         format!("\n  {} pauses{}{data}", group.title(), time.unwrap_or_default())
     };
     head + &String::from_iter(groups.iter().map(line))
@@ -112,19 +113,15 @@ pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>
 /// Estimates a group's downtime. It depends on the group's own containers, and on all containers of the
 /// `hosts` that migrate in the same step.
 fn estimate_pause(
-    sides: &MigrationState,
+    migration: &MigrationState,
     hosts: &BTreeSet<NodeId>,
     group: &Group,
     measured: &Measurements,
 ) -> Downtime {
-    let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
+    let specs: Vec<&ServiceSpec> = migration.services(group).map(|service| &service.spec).collect();
     let mut all = HostMeasurements::default();
     for (id, host) in measured {
-        let is_in_group = |container: &Container| {
-            specs
-                .iter()
-                .any(|spec| container.service.as_ref() == Some(&spec.name))
-        };
+        let is_in_group = |container: &Container| specs.iter().any(|spec| container.belongs_to(spec));
         let counted = host
             .containers
             .iter()
@@ -171,14 +168,14 @@ pub fn phase(record: &MigrationRecord) -> String {
 /// unfinished step, which are in neither swarm.
 pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
-        let facts = &observed.statuses[&host.id];
-        let role = if facts.is_manager { "manager" } else { "worker" };
-        let role = if facts.error_state.is_empty() {
+        let status = &observed.statuses[&host.id];
+        let role = if status.is_manager { "manager" } else { "worker" };
+        let role = if status.error_state.is_empty() {
             role
         } else {
-            facts.error_state.as_str()
+            status.error_state.as_str()
         };
-        match facts.swarm {
+        match status.swarm {
             Some(Swarm::Docker) => format!("{}: Docker Swarm, {role}", host.name),
             Some(Swarm::Skep) => format!("{}: Skep, {role}", host.name),
             None => format!("{}: between both", host.name),

@@ -25,14 +25,14 @@ use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Method, Swarm};
 use crate::core::firewall::{self, HostRules};
 use crate::core::inventory::{Inventory, is_anonymous};
+use crate::core::multi_host_steps::MigrationState;
 use crate::core::serving_swarm::{self, Side};
-use crate::core::steps::MigrationState;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{Translation, node_named};
-use crate::engine::in_place::saved_swarm_dir;
+use crate::engine::docker_daemon::{is_in_docker_swarm, saved_swarm_dir};
 use crate::engine::prune_holds::service_images;
 use crate::engine::retry::retry;
-use crate::engine::shared_steps::{SwarmReader, is_in_docker_swarm};
+use crate::engine::swarm_reader::SwarmReader;
 
 /// How long a swarm may take for an election, a join or a change of roles.
 pub const SWARM_TIMEOUT: Duration = Duration::from_secs(120);
@@ -73,7 +73,7 @@ impl ObservedState {
         let hosts = self
             .statuses
             .iter()
-            .filter(|(_, facts)| facts.swarm == Some(swarm));
+            .filter(|(_, status)| status.swarm == Some(swarm));
         hosts.map(|(id, _)| id.clone()).collect()
     }
 
@@ -95,15 +95,15 @@ impl ObservedState {
     }
 }
 
-fn manager(facts: &BTreeMap<NodeId, HostStatus>) -> Option<&NodeId> {
-    let found = facts
+fn manager(statuses: &BTreeMap<NodeId, HostStatus>) -> Option<&NodeId> {
+    let found = statuses
         .iter()
-        .find(|(_, facts)| facts.is_active_in(Swarm::Skep) && facts.is_manager);
+        .find(|(_, status)| status.is_active_in(Swarm::Skep) && status.is_manager);
     found.map(|(id, _)| id)
 }
 
 impl Migrator {
-    /// Connects to one host after the other, because SSH may ask for a password.
+    /// Connects to one host after the other, because SSH may prompt for a password.
     pub async fn connect(
         swarm_dir: PathBuf,
         record: MigrationRecord,
@@ -146,62 +146,53 @@ impl Migrator {
         join_all(calls).await.into_iter().collect()
     }
 
-    /// Sends all hosts a request whose response is an inventory. Returns the inventories by node id.
-    pub async fn inventories(
+    /// Sends all hosts the same request, and returns the responses by node id.
+    pub async fn query_all<T: DeserializeOwned>(
         &self,
-        request: impl Fn(&Host) -> HostRequest,
-    ) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
-        let all: Vec<Inventory> = self.call_all(&self.record.hosts, request).await?;
-        Ok(self
-            .record
-            .hosts
-            .iter()
-            .map(|host| host.id.clone())
-            .zip(all)
-            .collect())
+        request: HostRequest,
+    ) -> anyhow::Result<BTreeMap<NodeId, T>> {
+        let responses: Vec<T> = self.call_all(&self.record.hosts, |_| request.clone()).await?;
+        let ids = self.record.hosts.iter().map(|host| host.id.clone());
+        Ok(ids.zip(responses).collect())
+    }
+
+    /// Sends all hosts the same request, whose response is empty.
+    pub async fn broadcast(&self, request: HostRequest) -> anyhow::Result<()> {
+        self.query_all::<()>(request).await.map(drop)
+    }
+
+    pub async fn inventories(&self) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
+        self.query_all(HostRequest::Inventory).await
+    }
+
+    pub async fn fetch_statuses(&self) -> anyhow::Result<BTreeMap<NodeId, HostStatus>> {
+        let statuses = self.query_all::<HostStatus>(HostRequest::Status).await?;
+        for host in &self.record.hosts {
+            let node_id = &statuses[&host.id].node_id;
+            ensure!(
+                node_id.is_empty() || *node_id == host.id,
+                "the host reached for {} is the node {node_id}, not {}",
+                host.name,
+                host.id
+            );
+        }
+        Ok(statuses)
     }
 
     /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the
     /// protection, because a service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
-        let images = service_images(state);
-        self.inventories(|_| HostRequest::Hold(images.clone())).await
+        self.query_all(HostRequest::Hold(service_images(state))).await
     }
 
     /// Records which host has which named volumes, for later translations.
     pub fn set_volumes(&mut self, inventories: BTreeMap<NodeId, Inventory>) {
-        let mut choices = self.record.inputs.clone();
+        let mut inputs = self.record.inputs.clone();
         for (id, mut inventory) in inventories {
             inventory.local_volumes.retain(|volume| !is_anonymous(volume));
-            choices.volumes.insert(id, inventory.local_volumes);
+            inputs.volumes.insert(id, inventory.local_volumes);
         }
-        self.record.inputs = self.reader.follow(choices);
-    }
-
-    pub async fn release(&self) -> anyhow::Result<()> {
-        self.call_all::<()>(&self.record.hosts, |_| HostRequest::Release)
-            .await
-            .map(drop)
-    }
-
-    pub async fn fetch_statuses(&self) -> anyhow::Result<BTreeMap<NodeId, HostStatus>> {
-        let all: Vec<HostStatus> = self.call_all(&self.record.hosts, |_| HostRequest::Status).await?;
-        for (host, facts) in self.record.hosts.iter().zip(&all) {
-            ensure!(
-                facts.node_id.is_empty() || facts.node_id == host.id,
-                "the host reached for {} is the node {}, not {}",
-                host.name,
-                facts.node_id,
-                host.id
-            );
-        }
-        Ok(self
-            .record
-            .hosts
-            .iter()
-            .map(|host| host.id.clone())
-            .zip(all)
-            .collect())
+        self.record.inputs = self.reader.follow(inputs);
     }
 
     /// Reads the old swarm from this manager's files. After this host has left Docker Swarm, reads the
@@ -214,8 +205,8 @@ impl Migrator {
     }
 
     pub async fn observe(&mut self) -> anyhow::Result<ObservedState> {
-        let facts = self.fetch_statuses().await?;
-        let skep = match manager(&facts) {
+        let statuses = self.fetch_statuses().await?;
+        let skep = match manager(&statuses) {
             Some(id) => {
                 let state: String = self.connection(id).call(&HostRequest::State).await?;
                 snapshot::decode(&STANDARD.decode(state)?)?
@@ -223,13 +214,14 @@ impl Migrator {
             None => {
                 let mut hosts = self.record.hosts.iter();
                 let in_skep = hosts.find(|host| {
-                    facts[&host.id].swarm == Some(Swarm::Skep) && !facts[&host.id].error_state.is_empty()
+                    statuses[&host.id].swarm == Some(Swarm::Skep)
+                        && !statuses[&host.id].error_state.is_empty()
                 });
                 if let Some(host) = in_skep {
                     bail!(
                         "no manager of Skep's swarm responds. {} is {}",
                         host.name,
-                        facts[&host.id].error_state
+                        statuses[&host.id].error_state
                     );
                 }
                 ensure!(
@@ -255,7 +247,7 @@ impl Migrator {
                 .extend(placements);
         }
         Ok(ObservedState {
-            statuses: facts,
+            statuses,
             old,
             docker,
             skep,
@@ -287,9 +279,9 @@ impl Migrator {
     /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules,
     /// for example in a reboot, its earlier rules are kept.
     pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
-        let mut choices = self.record.inputs.clone();
+        let mut inputs = self.record.inputs.clone();
         let switching = self.record.switching();
-        for (host, saved) in self.record.hosts.iter().zip(&mut choices.firewalls) {
+        for (host, saved) in self.record.hosts.iter().zip(&mut inputs.firewalls) {
             if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
                 let current: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;
                 if firewall::has_rules(&current) {
@@ -297,16 +289,14 @@ impl Migrator {
                 }
             }
         }
-        self.record.inputs = self.reader.follow(choices);
+        self.record.inputs = self.reader.follow(inputs);
         self.record.store(&self.swarm_dir)
     }
 
     /// Removes the port forwarding tables, which ends the forwarded connections.
     pub async fn stop_forwarding(&self) -> anyhow::Result<()> {
         sleep(REQUEST_DRAIN_DELAY).await;
-        self.call_all::<()>(&self.record.hosts, |_| HostRequest::EndPassing)
-            .await
-            .map(drop)
+        self.broadcast(HostRequest::EndPassing).await
     }
 
     /// Sends all hosts the port forwarding table for the observed state.

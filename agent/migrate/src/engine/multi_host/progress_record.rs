@@ -14,8 +14,8 @@ use skep_model::{NodeId, NodeSpec, Role, ServiceId};
 
 use crate::core::baseline::Baseline;
 use crate::core::serving_swarm::ServiceNodes;
-use crate::engine::progress::Counts;
-use crate::engine::shared_steps::TranslationInputs;
+use crate::engine::status_report::Counts;
+use crate::engine::swarm_reader::TranslationInputs;
 
 #[derive(Serialize, Deserialize)]
 pub struct MigrationRecord {

@@ -15,7 +15,7 @@ pub const RESPONSE_PREFIX: &str = "skep-response: ";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A request to one host of the migration. Every request is idempotent. Bytes are base64-encoded.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum HostRequest {
     /// Returns [`VERSION`].
     Version,

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
-use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_model::{NodeId, Role, StringEnum};
 use tokio::time::Instant;
@@ -31,21 +30,21 @@ impl Migrator {
     /// Gives the host this role in Docker Swarm. Returns after the host has taken the role and the swarm has
     /// then accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
-        let socket = engine_socket(None);
+        let api = EngineApi::local();
         let path = format!("/nodes/{}", host.id);
         let attempt = async || {
-            let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
-            let mut node = EngineApi(&socket).get(&path).await?;
+            let status: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
+            let mut node = api.get(&path).await?;
             node["Spec"]["Role"] = json!(role.as_str());
             // Any update of the node makes Docker continue a demotion immediately. Without an update, Docker
             // waits for up to 5 s.
             let update = format!("{path}/update?version={}", node["Version"]["Index"]);
-            EngineApi(&socket).post(&update, &node["Spec"], None).await?;
+            api.post(&update, &node["Spec"], None).await?;
             let has_role = match role {
-                Role::Manager => facts.is_manager && node["ManagerStatus"]["Reachability"] == "reachable",
-                Role::Worker => !facts.is_manager && !facts.has_manager_certificate,
+                Role::Manager => status.is_manager && node["ManagerStatus"]["Reachability"] == "reachable",
+                Role::Worker => !status.is_manager && !status.has_manager_certificate,
             };
-            let is_done = has_role && facts.is_active_in(Swarm::Docker);
+            let is_done = has_role && status.is_active_in(Swarm::Docker);
             ensure!(
                 is_done,
                 "{} is no {} of Docker Swarm yet",
@@ -60,23 +59,19 @@ impl Migrator {
     /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so
     /// that no committed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
-        let facts = self.fetch_statuses().await?;
+        let statuses = self.fetch_statuses().await?;
         let local = self.record.local_host()?;
         let may_vote =
-            |(id, facts): &(&NodeId, &HostStatus)| **id != local.id && facts.has_manager_certificate;
+            |(id, status): &(&NodeId, &HostStatus)| **id != local.id && status.has_manager_certificate;
         ensure!(
-            facts.iter().filter(may_vote).count() <= 1,
+            statuses.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no quorum: see `journalctl --unit docker` on its managers"
         );
         // Refuse if the swarm has autolock, because Docker would forget the unlock key, and leave the swarm
         // stopped.
+        let old = self.reader.clone().read_quietly(&self.swarm_dir)?;
         ensure!(
-            self.reader
-                .clone()
-                .read_quietly(&self.swarm_dir)?
-                .cluster
-                .unlock_key
-                .is_empty(),
+            old.cluster.unlock_key.is_empty(),
             "the Docker swarm has no majority, and Docker cannot force a new cluster with autolock: see `skep migrate rescue`"
         );
         say!(

@@ -1,6 +1,6 @@
 //! `skep migrate serve`: handles the requests of a migration on one host. Reads one request per line of
 //! standard input, and responds on standard output. The host switches swarms as a single host does
-//! (`in_place.rs`): Docker's `swarm` directory is renamed, never deleted.
+//! (`single_host.rs`): Docker's `swarm` directory is renamed, never deleted.
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use skep_client::post_long_running;
 use skep_docker::engine::create::label;
 use skep_docker::socket::takeover;
 use skep_host::core::node_addresses::is_local_address;
-use skep_host::docker_socket::{engine_socket, is_taken};
+use skep_host::docker_socket::is_taken;
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
 use skep_manager::Clock;
@@ -28,14 +28,15 @@ use skep_orchestrator::snapshot;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 
 use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, VERSION};
-use crate::engine::engine_api::EngineApi;
-use crate::engine::in_place::{
-    agent_info, rename, saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
+use crate::engine::agent_api::{self, agent_info, skep_state, start_in_skep};
+use crate::engine::docker_daemon::{
+    docker_swarm_dir, ensure_no_saved_swarm_dir, is_in_docker_swarm, rename, restore_swarm_dir,
+    saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
-use crate::engine::reverse_sync::skep_state;
-use crate::engine::shared_steps::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
-use crate::engine::undo::restore_swarm_dir;
-use crate::engine::{downtime, inventory, progress, prune_holds, swarm_dir_backup};
+use crate::engine::engine_api::EngineApi;
+use crate::engine::host_firewall::host_rules;
+use crate::engine::{downtime, inventory, prune_holds, swarm_dir_backup};
+use crate::port_forwarding;
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an
 /// interrupted command may still be running.
@@ -70,16 +71,10 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             return Ok(json!(host_rules().await?));
         }
         HostRequest::Firewall => return Ok(json!(host_rules().await?)),
-        HostRequest::Measure => {
-            return Ok(json!(
-                downtime::measure_containers(&engine_socket(None), &[]).await?
-            ));
-        }
+        HostRequest::Measure => return Ok(json!(downtime::measure_containers(&[]).await?)),
         HostRequest::Inventory => return Ok(json!(inventory::read().await?)),
         HostRequest::Hold(images) => return Ok(json!(prune_holds::acquire(&images).await?)),
-        HostRequest::Pass { table, own: options } => {
-            return Ok(json!(crate::port_forwarding::set(&table, options).await?));
-        }
+        HostRequest::Pass { table, own } => return Ok(json!(port_forwarding::set(&table, own).await?)),
         HostRequest::Api {
             to,
             method,
@@ -97,7 +92,7 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
         }
         HostRequest::RemoveSavedFiles => swarm_dir_backup::remove(&swarm_dir_backup::backup_path(swarm_dir))?,
         HostRequest::StartServices => start_services(swarm_dir).await?,
-        HostRequest::EndPassing => crate::port_forwarding::clear().await?,
+        HostRequest::EndPassing => port_forwarding::clear().await?,
         HostRequest::Import(commands) => {
             for command in commands {
                 post_long_running("/skep/import", STANDARD.decode(command)?.into()).await?;
@@ -108,9 +103,7 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             let request = json!({
                 "ListenAddr": options.listen, "AdvertiseAddr": options.advertise, "DataPathAddr": options.data_path, "ForceNewCluster": true,
             });
-            EngineApi(&engine_socket(None))
-                .post("/swarm/init", &request, None)
-                .await?;
+            EngineApi::local().post("/swarm/init", &request, None).await?;
         }
         HostRequest::LeaveDocker => leave_docker(swarm_dir).await?,
         HostRequest::CreateSwarm {
@@ -144,12 +137,12 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
 }
 
 async fn call_api(to: Swarm, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<Value> {
-    let socket = engine_socket(None);
+    let api = EngineApi::local();
     let body = body.unwrap_or_default();
     match (to, method) {
-        (Swarm::Docker, Method::Get) => return EngineApi(&socket).get(path).await,
-        (Swarm::Skep, Method::Get) => return progress::get(path).await,
-        (Swarm::Docker, Method::Post) => EngineApi(&socket).post(path, &body, None).await?,
+        (Swarm::Docker, Method::Get) => return api.get(path).await,
+        (Swarm::Skep, Method::Get) => return agent_api::get(path).await,
+        (Swarm::Docker, Method::Post) => api.post(path, &body, None).await?,
         (Swarm::Skep, Method::Post) => drop(post_long_running(path, body.to_string().into()).await?),
     }
     Ok(Value::Null)
@@ -195,11 +188,7 @@ fn has_manager_certificate(swarm_dir: &Path) -> anyhow::Result<bool> {
 }
 
 async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
-    ensure!(
-        !saved_swarm_dir(swarm_dir).exists(),
-        "{} is left from an earlier move: delete it, or move it elsewhere",
-        saved_swarm_dir(swarm_dir).display()
-    );
+    ensure_no_saved_swarm_dir(swarm_dir)?;
     let data_path = addresses(swarm_dir, address)?
         .data_path
         .parse()
@@ -243,11 +232,8 @@ async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     systemctl(&["start", "skep.service"]).await?;
     start_docker().await?;
-    if host_status(swarm_dir)
-        .await
-        .is_ok_and(|facts| facts.swarm.is_some())
-        || is_in_docker_swarm(swarm_dir)
-    {
+    let status = host_status(swarm_dir).await;
+    if status.is_ok_and(|status| status.swarm.is_some()) || is_in_docker_swarm(swarm_dir) {
         return Ok(());
     }
     match is_taken() {
@@ -279,10 +265,9 @@ fn check_return(swarm_dir: &Path) -> anyhow::Result<()> {
 /// Returns this host to Docker Swarm. The host must have left Skep's swarm.
 async fn return_to_docker(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
-    if is_in_docker_swarm(swarm_dir) {
-        return start_standalone_containers().await;
+    if !is_in_docker_swarm(swarm_dir) {
+        check_return(swarm_dir)?;
+        restore_swarm_dir(swarm_dir).await?;
     }
-    check_return(swarm_dir)?;
-    restore_swarm_dir(swarm_dir, false).await?;
     start_standalone_containers().await
 }

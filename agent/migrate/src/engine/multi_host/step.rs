@@ -1,5 +1,5 @@
-//! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it
-//! is needed, so a step can be repeated from its beginning after a crash of any host.
+//! Executes one step of a multi-host migration (`core/multi_host_steps.rs`). Every action first checks
+//! whether it is needed, so a step can be repeated from its beginning after a crash of any host.
 //!
 //! A service with data never runs in both swarms. It is saved in an encrypted file ([`SealedState`]) and
 //! removed from Docker Swarm. Skep imports it only after every host has reported that none of the service's
@@ -11,7 +11,6 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
-use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_model::{Availability, Command, NodeId, NodeState, Role, ServiceId, TaskState};
 use skep_orchestrator::backup::Backup;
@@ -21,8 +20,10 @@ use tokio::time::sleep;
 
 use super::migrator::{Migrator, ObservedState, REQUEST_DRAIN_DELAY, SWARM_TIMEOUT, TASK_TIMEOUT};
 use super::progress_record::{Host, MigrationRecord, Phase};
-use super::protocol::{HostRequest, HostStatus, Swarm};
-use crate::core::import::{ImportScope, copy_services, import, name_collisions, without_services};
+use super::protocol::{HostRequest, Swarm};
+use crate::core::import::{
+    ImportScope, copy_services, import, missing_services, name_collisions, without_services,
+};
 use crate::core::service_requirements::in_both_swarms;
 use crate::core::serving_swarm::not_running;
 use crate::core::swarmkit::OldSwarm;
@@ -101,7 +102,7 @@ impl Migrator {
         let mut observed = self.refresh().await?;
         if observed.hosts_in(Swarm::Docker).contains(&self.record.local_id) {
             self.demote(&observed, &hosts).await?;
-            // Somebody may have deployed since this step began.
+            // A user may have deployed since this step began.
             observed = self.refresh().await?;
             let leaving = observed.migration_state(&self.record).leaving_with(&hosts);
             services.extend(leaving.into_iter().flat_map(|group| group.services));
@@ -122,11 +123,8 @@ impl Migrator {
         }
         say!("  starting the services in Skep");
         let observed = self.refresh().await?;
-        let missing = services
-            .iter()
-            .filter(|id| !observed.skep.services.contains_key(*id));
-        let (missing, is_last): (BTreeSet<ServiceId>, bool) =
-            (missing.cloned().collect(), hosts.contains(&self.record.local_id));
+        let missing = missing_services(&observed.skep, &services);
+        let is_last = hosts.contains(&self.record.local_id);
         let duplicates = name_collisions(&observed.docker.backup.state, &backup.state);
         let is_due = |name: &&String| {
             backup
@@ -148,7 +146,7 @@ impl Migrator {
     }
 
     /// Updates the services that run in both swarms. After the last host, imports everything that the old
-    /// swarm still has, because somebody may have deployed during the step.
+    /// swarm still has, because a user may have deployed during the step.
     async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let old = &observed.docker.backup.state;
@@ -175,10 +173,10 @@ impl Migrator {
     /// their majority.
     async fn demote(&self, observed: &ObservedState, hosts: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let votes = |host: &&Host| {
-            let facts = &observed.statuses[&host.id];
-            facts.swarm == Some(Swarm::Docker)
+            let status = &observed.statuses[&host.id];
+            status.swarm == Some(Swarm::Docker)
                 && host.id != self.record.local_id
-                && (host.is_manager() || facts.has_manager_certificate)
+                && (host.is_manager() || status.has_manager_certificate)
         };
         for host in self.record.hosts_by_id(hosts).filter(votes) {
             say!("  making {} a worker of Docker Swarm", host.name);
@@ -228,18 +226,15 @@ impl Migrator {
     /// Removes the services from Docker Swarm. Finished jobs are kept, because Docker would run a job again
     /// if an undo recreated it.
     async fn remove_from_docker(old: &OldSwarm, services: &BTreeSet<ServiceId>) -> anyhow::Result<()> {
-        let socket = engine_socket(None);
+        let api = EngineApi::local();
         let is_finished = |id: &ServiceId| {
-            let mut tasks = old
-                .tasks
-                .iter()
-                .filter(|task| task.service_id == *id && task.is_desired());
+            let mut tasks = old.tasks_of(id).filter(|task| task.is_desired());
             let mut jobs = old.services.iter().filter(|service| is_job(&service.spec));
             jobs.any(|job| job.id == *id) && tasks.all(|task| task.status.state() > TaskState::Running)
         };
         for id in services.iter().filter(|id| !is_finished(id)) {
             let path = format!("/services/{id}");
-            retry(SWARM_TIMEOUT, async || EngineApi(&socket).delete(&path).await).await?;
+            retry(SWARM_TIMEOUT, async || api.delete(&path).await).await?;
         }
         Ok(())
     }
@@ -254,15 +249,10 @@ impl Migrator {
                 let node = observed.skep.nodes.get(&host.id);
                 let has_joined =
                     node.is_some_and(|node| node.state() == NodeState::Ready && node.imported_role.is_none());
-                let facts = &observed.statuses[&host.id];
-                match facts.swarm {
-                    Some(_)
-                        if has_joined
-                            && facts.error_state.is_empty()
-                            && (facts.is_manager || !host.is_manager()) =>
-                    {
-                        return Ok(());
-                    }
+                let status = &observed.statuses[&host.id];
+                let has_role = status.is_manager || !host.is_manager();
+                match status.swarm {
+                    Some(_) if has_joined && has_role && status.error_state.is_empty() => return Ok(()),
                     Some(_) => {}
                     None => self.admit(&observed, backup, host).await?,
                 }
@@ -274,19 +264,15 @@ impl Migrator {
     }
 
     async fn admit(&self, observed: &ObservedState, backup: &Backup, host: &Host) -> anyhow::Result<()> {
-        let node_id = host.id.clone();
         let address = host.address;
         let (Some(manager), Some(cluster)) = (observed.manager(), &observed.skep.cluster) else {
             ensure!(host.id == backup.node_id, "Skep's swarm has no manager");
-            let state = STANDARD.encode(snapshot::encode(&without_services(&backup.state)));
-            return self
-                .connection(&host.id)
-                .call(&HostRequest::CreateSwarm {
-                    state,
-                    node_id,
-                    address,
-                })
-                .await;
+            let create = HostRequest::CreateSwarm {
+                state: STANDARD.encode(snapshot::encode(&without_services(&backup.state))),
+                node_id: host.id.clone(),
+                address,
+            };
+            return self.connection(&host.id).call(&create).await;
         };
         // The node's labels may have changed since the first step.
         if let Some(old) = node_named(&observed.old, &host.id) {
@@ -311,8 +297,8 @@ impl Migrator {
     async fn demote_interim_managers(&mut self) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let manages = |host: &&Host| {
-            let facts: &HostStatus = &observed.statuses[&host.id];
-            facts.is_active_in(Swarm::Skep) && facts.is_manager
+            let status = &observed.statuses[&host.id];
+            status.is_active_in(Swarm::Skep) && status.is_manager
         };
         let managers = self.record.hosts.iter().filter(manages).cloned();
         let (old, interim): (Vec<Host>, Vec<Host>) = managers.partition(Host::is_manager);
@@ -324,8 +310,8 @@ impl Migrator {
             })
             .await?;
             let manages = |observed: &ObservedState, _: &MigrationRecord| {
-                let facts = &observed.statuses[&host.id];
-                (facts.is_manager || !facts.is_active_in(Swarm::Skep))
+                let status = &observed.statuses[&host.id];
+                (status.is_manager || !status.is_active_in(Swarm::Skep))
                     .then(|| format!("{} is no worker yet", host.name))
             };
             self.wait_until(SWARM_TIMEOUT, manages).await?;
@@ -341,10 +327,9 @@ impl Migrator {
         scope: ImportScope,
     ) -> anyhow::Result<()> {
         let import = import(from, &observed.skep, services, scope)?;
-        import
-            .skipped
-            .iter()
-            .for_each(|reason| say!("    left out, because no service needs it: {reason}"));
+        for reason in &import.skipped {
+            say!("    left out, because no service needs it: {reason}");
+        }
         let encode = |change| {
             let command = Command {
                 change: Some(change),
@@ -353,11 +338,8 @@ impl Migrator {
             STANDARD.encode(command.encode_to_vec())
         };
         let manager = observed.manager().context("Skep's swarm has no manager")?;
-        self.connection(manager)
-            .call(&HostRequest::Import(
-                import.changes.into_iter().map(encode).collect(),
-            ))
-            .await
+        let request = HostRequest::Import(import.changes.into_iter().map(encode).collect());
+        self.connection(manager).call(&request).await
     }
 }
 
@@ -367,8 +349,7 @@ fn check_import(
     skep: &ClusterState,
     services: &BTreeSet<ServiceId>,
 ) -> anyhow::Result<()> {
-    let missing = services.iter().filter(|id| !skep.services.contains_key(*id));
-    let missing: BTreeSet<ServiceId> = missing.cloned().collect();
+    let missing = missing_services(skep, services);
     match skep.cluster {
         Some(_) => import(from, skep, &missing, ImportScope::Needed)?,
         None => import(from, &without_services(from), &missing, ImportScope::Needed)?,

@@ -13,24 +13,24 @@ use skep_client::prompt::confirm;
 use skep_common::disk;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_model::{Availability, NodeId, NodeSpec, NodeState, Role, ServiceId, TaskState};
+use skep_model::{Availability, NodeId, NodeSpec, NodeState, Role};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
 use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, Method, Swarm};
-use crate::core::import::copy_services;
+use crate::core::import::{copy_services, missing_services};
 use crate::core::serving_swarm::not_running_after_undo;
-use crate::core::swarmkit::{OldSwarm, OldTask};
+use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
-use crate::core::undo::{Difference, Scope, Services, compare};
+use crate::core::undo::{Difference, Scope, compare};
 use crate::engine::encrypted_state::SealedState;
 use crate::engine::engine_api::EngineApi;
+use crate::engine::options::ConsentOptions;
 use crate::engine::prune_holds::NOT_ALL_RUNNING;
 use crate::engine::retry::retry;
 use crate::engine::reverse_sync;
-use crate::engine::shared_steps::ConsentOptions;
 
 type Names = BTreeSet<String>;
 
@@ -38,10 +38,8 @@ impl Migrator {
     /// Undoes the migration on all hosts. If this resumes an interrupted undo, `discard_changes` drops the
     /// changes that Docker has not applied yet.
     pub async fn undo(mut self, consent: &ConsentOptions, discard_changes: bool) -> anyhow::Result<()> {
-        self.call_all::<()>(&self.record.hosts, |_| HostRequest::StartServices)
-            .await?;
-        self.call_all::<()>(&self.record.hosts, |_| HostRequest::CheckReturn)
-            .await?;
+        self.broadcast(HostRequest::StartServices).await?;
+        self.broadcast(HostRequest::CheckReturn).await?;
         let only = match self.record.phase.clone() {
             Phase::Undoing { .. } if discard_changes => {
                 confirm(
@@ -66,9 +64,10 @@ impl Migrator {
         };
         let all_run = self.wait_until(TASK_TIMEOUT, missing).await.map(drop);
         if all_run.is_ok() {
-            self.release().await.context(stopped)?;
-            let removed = self.call_all::<()>(&self.record.hosts, |_| HostRequest::RemoveSavedFiles);
-            removed.await.context(stopped)?;
+            self.broadcast(HostRequest::Release).await.context(stopped)?;
+            self.broadcast(HostRequest::RemoveSavedFiles)
+                .await
+                .context(stopped)?;
         }
         self.clean_up().await.context(stopped)?;
         say!("\nAll hosts are in their Docker swarm again.");
@@ -86,7 +85,7 @@ impl Migrator {
             consent.yes,
             "The services that run in Skep stop, and start again in Docker Swarm. Continue?",
         )?;
-        // Somebody may have deployed while the prompt was waiting.
+        // A user may have deployed while the prompt was waiting.
         let (backup, only, difference) = self.plan_undo().await?;
         check(&difference)?;
         SealedState::beside(&self.swarm_dir).store(&backup)?;
@@ -97,8 +96,8 @@ impl Migrator {
     /// Updates the saved state. If `undo` was interrupted before it changed anything, Skep's swarm has kept
     /// running, and may have newer services than the saved state.
     async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
-        let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
-        if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
+        let statuses = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
+        if !is_full_undo || statuses.values().any(|status| status.swarm != Some(Swarm::Skep)) {
             return Ok(());
         }
         let sealed_state = SealedState::beside(&self.swarm_dir);
@@ -141,10 +140,7 @@ impl Migrator {
             let sealed = sealed_state
                 .load()?
                 .context("the sealed copy of the services is gone")?;
-            let missing = services
-                .iter()
-                .filter(|id| !backup.state.services.contains_key(*id));
-            let missing: BTreeSet<ServiceId> = missing.cloned().collect();
+            let missing = missing_services(&backup.state, services);
             copy_services(&mut backup.state, &sealed.state, &missing);
             // Keep the saved node id. If the power fails before the record says `Undoing`, the interrupted
             // migration step must be able to resume from the new saved state.
@@ -171,8 +167,7 @@ impl Migrator {
         self.leave_skep().await?;
         self.record.moved.clear();
         say!("  returning to Docker Swarm");
-        self.call_all::<()>(&self.record.hosts, |_| HostRequest::ReturnToDocker)
-            .await?;
+        self.broadcast(HostRequest::ReturnToDocker).await?;
         self.restore_nodes().await?;
         say!("  starting the services in Docker Swarm");
         let compare = || difference(&backup.state, &self.read_old()?, only);
@@ -191,14 +186,16 @@ impl Migrator {
     /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each
     /// task its grace period, and keeps it from being rescheduled.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
-        let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
-        let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));
-        let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
+        let statuses = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
+        let in_skep = statuses
+            .iter()
+            .filter(|(_, status)| status.is_active_in(Swarm::Skep));
+        let Some((manager, _)) = in_skep.clone().find(|(_, status)| status.is_manager) else {
             return Ok(());
         };
         // Skip the drain if no task runs. An interrupted `undo` may have stopped the tasks and then left
         // Skep's swarm without a quorum.
-        if in_skep.clone().all(|(_, facts)| facts.running.is_empty()) {
+        if in_skep.clone().all(|(_, status)| status.running.is_empty()) {
             return Ok(());
         }
         say!("  stopping the tasks in Skep");
@@ -213,12 +210,9 @@ impl Migrator {
             }
         }
         retry(TASK_TIMEOUT, async || {
-            let facts = self.fetch_statuses().await?;
-            match self
-                .record
-                .hosts_by_id(&hosts)
-                .find(|host| !facts[&host.id].running.is_empty())
-            {
+            let statuses = self.fetch_statuses().await?;
+            let is_busy = |host: &&Host| !statuses[&host.id].running.is_empty();
+            match self.record.hosts_by_id(&hosts).find(is_busy) {
                 Some(host) => bail!("tasks of Skep still run on {}", host.name),
                 None => Ok(()),
             }
@@ -229,14 +223,14 @@ impl Migrator {
     /// Makes all hosts leave Skep's swarm. Workers leave first, because a leaving node notifies a manager.
     async fn leave_skep(&self) -> anyhow::Result<()> {
         retry(SWARM_TIMEOUT, async || {
-            let facts = self.fetch_statuses().await?;
+            let statuses = self.fetch_statuses().await?;
             let members = self
                 .record
                 .hosts
                 .iter()
-                .filter(|host| facts[&host.id].swarm == Some(Swarm::Skep));
+                .filter(|host| statuses[&host.id].swarm == Some(Swarm::Skep));
             let mut members: Vec<&Host> = members.collect();
-            members.sort_by_key(|host| facts[&host.id].is_manager);
+            members.sort_by_key(|host| statuses[&host.id].is_manager);
             for host in members {
                 say!("  {} leaves Skep's swarm", host.name);
                 self.connection(&host.id)
@@ -251,13 +245,13 @@ impl Migrator {
     /// Unlocks this host's Docker swarm if needed. With autolock, the swarm is locked after Docker restarts.
     async fn unlock(&mut self) -> anyhow::Result<()> {
         let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
-        let socket = engine_socket(None);
+        let api = EngineApi::local();
         retry(SWARM_TIMEOUT, async || {
-            if EngineApi(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
+            if api.get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
                 return Ok(());
             }
             say!("  unlocking the Docker swarm");
-            EngineApi(&socket).post("/swarm/unlock", &key, None).await
+            api.post("/swarm/unlock", &key, None).await
         })
         .await
     }
@@ -280,12 +274,8 @@ impl Migrator {
         self.wait_until(SWARM_TIMEOUT, not_ready).await?;
         // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task
         // starts meanwhile, which keeps the hosts responsive.
-        for host in self
-            .record
-            .hosts
-            .iter()
-            .filter(|host| host.is_manager() && host.id != local_id)
-        {
+        let managers = self.record.hosts.iter().filter(|host| host.is_manager());
+        for host in managers.filter(|host| host.id != local_id) {
             say!("  making {} a manager of Docker Swarm", host.name);
             self.set_role(host, Role::Manager).await?;
         }
@@ -300,32 +290,8 @@ impl Migrator {
 
 fn difference(skep: &ClusterState, docker: &OldSwarm, only: Option<&Names>) -> anyhow::Result<Difference> {
     let scope = match only {
-        None => Scope {
-            after_restart: true,
-            ..Scope::everything(skep)
-        },
-        Some(names) => Scope {
-            services: Services::Only {
-                stacks: Names::new(),
-                services: names.clone(),
-            },
-            ..Scope::default()
-        },
+        None => Scope::Everything { after_restart: true },
+        Some(names) => Scope::Services(names.clone()),
     };
     Ok(compare(skep, docker, &scope)?)
-}
-
-/// Describes a task that Docker Swarm is still starting. Only services that ran before are considered.
-pub fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
-    let hosts = observed.hosts_in(Swarm::Docker);
-    let is_starting = |task: &&OldTask| {
-        let is_new = task.node_id.is_empty() && task.status.err.is_empty();
-        let is_placed = (is_new || hosts.contains(&task.node_id)) && task.desired_state == TaskState::Running;
-        is_placed
-            && record.service_nodes.contains_key(&task.service_id)
-            && task.status.state() < TaskState::Running
-    };
-    let task = observed.old.tasks.iter().find(is_starting)?;
-    let title = observed.old.titles.get(task.service_id.as_str())?;
-    Some(format!("a task of the {title} is starting in Docker Swarm"))
 }

@@ -19,7 +19,7 @@ const TAG_LEN: usize = 32;
 /// filters by EtherType.
 const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 
-/// The kind of a test packet.
+/// The kind of a test packet. A variant's position is its number on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TestKind {
     Request,
@@ -33,6 +33,7 @@ pub enum TestKind {
 }
 
 impl TestKind {
+    /// All variants, in the order of their declaration.
     const ALL: [TestKind; 5] = [
         TestKind::Request,
         TestKind::Response,
@@ -74,12 +75,7 @@ impl TestFrame {
         bytes.extend(MACS);
         bytes.extend(ETHERTYPE_TEST.to_be_bytes());
         bytes.extend(MAGIC);
-        bytes.push(
-            TestKind::ALL
-                .iter()
-                .position(|kind| *kind == self.kind)
-                .unwrap_or(0) as u8,
-        );
+        bytes.push(self.kind as u8);
         bytes.push(u8::from(self.path == PathKind::Tunnel));
         bytes.extend(self.sender.to_be_bytes());
         bytes.extend(self.receiver.to_be_bytes());

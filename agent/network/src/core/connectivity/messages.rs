@@ -112,11 +112,12 @@ impl FaultFormatter<'_> {
             let (inbound, outbound): (Vec<_>, Vec<_>) = paths.partition(|(_, to)| *to == self.self_index);
             let inbound: Vec<u32> = inbound.into_iter().map(|(from, _)| from).collect();
             let outbound: Vec<u32> = outbound.into_iter().map(|(_, to)| to).collect();
-            findings
-                .extend((!inbound.is_empty()).then(|| self.path_finding(kind, &inbound, &[self.self_index])));
-            findings.extend(
-                (!outbound.is_empty()).then(|| self.path_finding(kind, &[self.self_index], &outbound)),
-            );
+            if !inbound.is_empty() {
+                findings.push(self.path_finding(kind, &inbound, &[self.self_index]));
+            }
+            if !outbound.is_empty() {
+                findings.push(self.path_finding(kind, &[self.self_index], &outbound));
+            }
         }
         findings.extend(faults.iter().filter_map(|fault| self.node_finding(fault)));
         findings
@@ -196,8 +197,7 @@ impl FaultFormatter<'_> {
         Some(Finding::error(id, text, remedy))
     }
 
-    /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the
-    /// nodes `from`.
+    /// Returns the remedy for a port that the nodes `to` must open to the nodes `from`.
     fn open_port_remedy(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
         // Only UDP traffic goes to the local address of a node behind NAT. Managers are always dialed at
         // their advertised address.

@@ -110,7 +110,9 @@ impl PathCheck {
     }
 
     fn end_run(&mut self, next: Duration) {
-        (self.requests_sent, self.small_acked, self.large_acked) = (0, false, false);
+        self.requests_sent = 0;
+        self.small_acked = false;
+        self.large_acked = false;
         self.due = next;
     }
 
@@ -206,8 +208,8 @@ impl PathCheck {
     fn count_peer_request(&mut self, run_id: u64, now: Duration) {
         let (last_id, count) = self.peer_run;
         self.peer_run = (run_id, if last_id == run_id { count + 1 } else { 1 });
-        if self.peer_run.1 == REPEAT_THRESHOLD && self.requests_sent == 0 {
-            self.due = self.due.min(now);
+        if self.peer_run.1 == REPEAT_THRESHOLD {
+            self.start_if_idle(now);
         }
     }
 }

@@ -178,22 +178,16 @@ fn router_hosts_resolve_to_gateway() {
 
 #[test]
 fn ports_have_names_and_numbers() {
-    let words = |port| {
-        srv_labels(&port)
-            .into_iter()
-            .map(|(word, _)| word)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(words(port(443, 1, PublishMode::Host)), ["443", "https"]);
-    assert_eq!(words(port(3000, 1, PublishMode::Host)), ["3000", "http"]);
+    assert_eq!(srv_labels(&port(443, 1, PublishMode::Host)), ["443", "https"]);
+    assert_eq!(srv_labels(&port(3000, 1, PublishMode::Host)), ["3000", "http"]);
     let named = PortConfig {
         name: "Admin".to_string(),
         ..port(80, 1, PublishMode::Host)
     };
-    assert_eq!(words(named), ["80", "admin"]);
+    assert_eq!(srv_labels(&named), ["80", "admin"]);
     let udp = PortConfig {
         protocol: Protocol::Udp as i32,
         ..port(4000, 1, PublishMode::Host)
     };
-    assert_eq!(words(udp), ["4000"]);
+    assert_eq!(srv_labels(&udp), ["4000"]);
 }

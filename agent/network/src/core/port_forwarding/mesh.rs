@@ -55,8 +55,8 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
                     "run `skep migrate status` where the move was started",
                 ));
                 // An empty list would allow all clients, so always include 127.0.0.1.
-                let nobody = AddressSet::from_networks([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
-                allowed.difference(&hosts).union(&nobody).networks()
+                let loopback = AddressSet::from_networks([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
+                allowed.difference(&hosts).union(&loopback).networks()
             }
         };
         entry.allowed = networks.into();
@@ -69,7 +69,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::core::sample_rules::forwarding_table;
+    use crate::core::nft_samples::forwarding_table;
 
     fn adapted(published_port: u16, allowed: &str) -> (u32, AddressSet, usize) {
         let mut entries = [PublishedEntry {

@@ -9,7 +9,6 @@
 //!   host marks the connection with that number, and routes the replies through this host. A TTL of 255 on
 //!   arrival shows that no router lies between the two (RFC 5082).
 
-use std::fmt::Display;
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
@@ -22,8 +21,8 @@ use super::host::{
 };
 use crate::core::constants::RESOLVER;
 use crate::core::links::NAME_PREFIX;
+use crate::core::nft_syntax::{delete_table, nft_set, port_set};
 use crate::core::port_forwarding::table::{ForwardedPort, Transport};
-use crate::core::published_ports::ranges;
 
 /// The name of the nftables table. It is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_passing";
@@ -33,8 +32,8 @@ const SOURCE_PORTS: &str = "32768-65535";
 /// The base for routing table numbers. Replies that go through host number N use the table
 /// `ROUTING_TABLE_BASE + N`.
 const ROUTING_TABLE_BASE: u32 = 29_440;
-/// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most
-/// other programs. No other program is known to use this protocol number.
+/// The priority and protocol number of Skep's routing rules. With this priority, Skep's rules usually come
+/// before those of other programs. No other program is known to use this protocol number.
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
@@ -43,7 +42,7 @@ pub type PortForward<'a> = (&'a ForwardedPort, Vec<Ipv4Addr>);
 
 /// The script for `nft -f` that removes the table if it exists.
 pub fn removal_script() -> String {
-    format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
+    delete_table(&format!("ip {TABLE}"))
 }
 
 /// The script for `nft -f` that replaces the table in one transaction. Ports without target hosts get no
@@ -96,11 +95,6 @@ fn base_chain(name: &str, hook: &str, rules: impl IntoIterator<Item = String>) -
     )
 }
 
-fn nft_set(elements: impl IntoIterator<Item = impl Display>) -> String {
-    let elements = Vec::from_iter(elements.into_iter().map(|element| element.to_string()));
-    format!("{{ {} }}", elements.join(", "))
-}
-
 fn add_mark(bits: u32) -> String {
     format!("ct mark set ct mark | {bits:#x}")
 }
@@ -109,8 +103,8 @@ fn add_mark(bits: u32) -> String {
 fn port_matches<'a>(ports: impl Iterator<Item = &'a ForwardedPort> + Clone) -> Vec<String> {
     let for_protocol = |protocol: Transport| {
         let ports = ports.clone().filter(|port| port.protocol == protocol);
-        let numbers = ranges(ports.map(|port| port.number));
-        (!numbers.is_empty()).then(|| format!("{} dport {}", protocol.as_str(), nft_set(numbers)))
+        let numbers = port_set(ports.map(|port| port.number))?;
+        Some(format!("{} dport {numbers}", protocol.as_str()))
     };
     [Transport::Tcp, Transport::Udp]
         .into_iter()
@@ -165,7 +159,7 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
         "ports",
         [format!("ip daddr {RESOLVER} return")].into_iter().chain(ports),
     );
-    // The sockets of connection tests carry the mark that their connection should get.
+    // A health check (`targets.rs`) sets a mark on its socket. Copy that mark to the connection.
     let marks = [MARK_MASQUERADED].into_iter().chain(host.transparent_mark());
     let tests = marks.map(|mark| format!("meta mark {mark:#x} ct mark set meta mark"));
     let rules = tests.chain(["fib daddr type local goto skep_ports".to_string()]);

@@ -137,7 +137,7 @@ fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [Conne
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::sample_rules::forwarding_table;
+    use crate::core::nft_samples::forwarding_table;
 
     const ONE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
     const OTHER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);

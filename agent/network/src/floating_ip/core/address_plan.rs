@@ -1,6 +1,6 @@
 //! Plans the changes to this node's interfaces: which floating IPs and routes to add or remove, and in which
-//! order. The routes lead to the addresses' subnets. `floating_ip/io/interfaces.rs` makes the changes, and
-//! sets how long an address stays after the agent dies.
+//! order. The routes lead to the addresses' subnets. `floating_ip/io/interface_addresses.rs` makes the
+//! changes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ pub struct Installed {
     pub routes: BTreeSet<(u32, IpNet)>,
 }
 
-/// One change. Changes are applied in order.
+/// A change to the interface with the given index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     AddRoute(u32, IpNet),

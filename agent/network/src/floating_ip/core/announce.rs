@@ -40,7 +40,7 @@ pub fn announcement_delay(nth: usize) -> Option<Duration> {
     (after <= REPEAT_DURATION).then_some(after)
 }
 
-/// Returns the frames that tell all neighbours that `address` is now at `mac`.
+/// Returns the frames that announce to all neighbours that `address` is now at `mac`.
 pub fn announcements(mac: [u8; 6], address: IpAddr) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(address) => gratuitous_arp(mac, address).map(Vec::from).into(),

@@ -22,6 +22,7 @@ const LOSS_TIMEOUT: Duration = Duration::from_secs(22);
 const MAGIC: u32 = u32::from_be_bytes(FOREIGN_MAGIC);
 const IP_HEADER_LEN: usize = 20;
 const UDP_HEADER_LEN: usize = 8;
+/// The signed part of the payload: the magic number, the sender's index and the receiver's index.
 const SIGNED_LEN: usize = 12;
 /// The length of a test packet in bytes, including all headers.
 pub const PACKET_LEN: usize = IP_HEADER_LEN + UDP_HEADER_LEN + SIGNED_LEN + 32;
@@ -50,11 +51,8 @@ pub fn build_packet(
     packet[28..32].copy_from_slice(&MAGIC.to_be_bytes());
     packet[32..36].copy_from_slice(&sender.to_be_bytes());
     packet[36..40].copy_from_slice(&receiver.to_be_bytes());
-    let tag = hmac::sign(
-        key,
-        &packet[IP_HEADER_LEN + UDP_HEADER_LEN..IP_HEADER_LEN + UDP_HEADER_LEN + SIGNED_LEN],
-    );
-    packet[IP_HEADER_LEN + UDP_HEADER_LEN + SIGNED_LEN..].copy_from_slice(tag.as_ref());
+    let (signed, tag) = packet[IP_HEADER_LEN + UDP_HEADER_LEN..].split_at_mut(SIGNED_LEN);
+    tag.copy_from_slice(hmac::sign(key, signed).as_ref());
     packet
 }
 

@@ -15,32 +15,28 @@ use crate::core::floating_ips::Placements;
 pub fn status_rows(
     assignments: &Assignments,
     placements: &Placements,
-    lease_status: &BTreeMap<u32, LeaseStatus>,
+    leases: &BTreeMap<u32, LeaseStatus>,
 ) -> Vec<AddressStatus> {
-    let name = |node: u32| node_name(assignments, node).unwrap_or_else(|| format!("node {node}"));
+    let name = |node: u32| node_name(assignments, node);
     let mut rows: Vec<AddressStatus> = assignments
         .floating_ips
         .values()
         .map(|assignment| {
             let placement = placements.get(&assignment.index);
             let interface = placement.and_then(|placement| placement.interface.as_ref());
-            let lease_status = lease_status.get(&assignment.index);
+            let lease = leases.get(&assignment.index);
             AddressStatus {
                 address: assignment.address.to_string(),
-                holder: lease_status
-                    .and_then(|lease_status| lease_status.holder)
-                    .map(name),
-                since: lease_status.and_then(since),
-                reason: lease_status.map(|lease_status| lease_status.reason.text(name)),
-                previous: lease_status
-                    .and_then(|lease_status| lease_status.previous)
-                    .map(name),
+                holder: lease.and_then(|lease| lease.holder).map(name),
+                since: lease.and_then(since),
+                reason: lease.map(|lease| lease.reason.text(name)),
+                previous: lease.and_then(|lease| lease.previous).map(name),
                 interface: interface
                     .map_or(&assignment.interface, |interface| &interface.name)
                     .clone(),
                 owners: assignment.owners.iter().copied().map(name).collect(),
                 epoch: assignment.epoch,
-                provider: lease_status.and_then(|lease_status| provider(assignment, lease_status.holder?)),
+                provider: lease.and_then(|lease| provider(assignment, lease.holder?)),
             }
         })
         .collect();
@@ -69,17 +65,15 @@ fn provider(assignment: &FloatingIpAssignment, active_node: u32) -> Option<Provi
 }
 
 /// The time of the last takeover, in RFC 3339. `None` if no node has had the address yet.
-fn since(lease_status: &LeaseStatus) -> Option<String> {
-    let at = i64::try_from(lease_status.since_unix_ms)
-        .ok()
-        .filter(|at| *at != 0)?;
+fn since(lease: &LeaseStatus) -> Option<String> {
+    let at = i64::try_from(lease.since_unix_ms).ok().filter(|at| *at != 0)?;
     Some(Timestamp::from_millisecond(at).ok()?.to_string())
 }
 
-/// Hostname of a node.
-pub fn node_name(assignments: &Assignments, node: u32) -> Option<String> {
+/// Returns the hostname of a node, or `node <index>` if the node is unknown.
+pub fn node_name(assignments: &Assignments, node: u32) -> String {
     let peer = assignments.peers.values().find(|peer| peer.index == node);
-    peer.map(|peer| peer.hostname.clone())
+    peer.map_or_else(|| format!("node {node}"), |peer| peer.hostname.clone())
 }
 
 #[cfg(test)]

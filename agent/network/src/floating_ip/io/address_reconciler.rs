@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::core::floating_ips::Placements;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::address_plan::{Change, plan_changes};
-use crate::floating_ip::io::interfaces::Interfaces;
+use crate::floating_ip::io::interface_addresses::Interfaces;
 use crate::io::links::LinkError;
 
 /// How often addresses are renewed. An address's lifetime is about three times this interval.
@@ -130,25 +130,21 @@ impl Worker {
                 tracing::warn!(error = %chain(&error), address = %old.address, "cannot clear the active node");
             }
         }
-        let lease_status = self.sources.lease_statuses.borrow_and_update().clone();
+        let statuses = self.sources.lease_statuses.borrow_and_update().clone();
         let mut active = BTreeSet::new();
         for (&index, placement) in &placements {
-            let Some(lease_status) = lease_status
-                .get(&index)
-                .filter(|lease_status| lease_status.holder == Some(self.self_index))
-            else {
+            let status = statuses.get(&index);
+            let Some(status) = status.filter(|status| status.holder == Some(self.self_index)) else {
                 continue;
             };
             active.insert(index);
             if !self.own_leases.contains(&index) {
-                tracing::info!(address = %placement.address, reason = %lease_status.reason, "this node holds the address now");
+                tracing::info!(address = %placement.address, reason = %status.reason, "this node holds the address now");
             }
         }
         for index in self.own_leases.difference(&active) {
             if let Some(placement) = placements.get(index) {
-                let reason = lease_status
-                    .get(index)
-                    .map(|lease_status| lease_status.reason.to_string());
+                let reason = statuses.get(index).map(|status| status.reason.to_string());
                 tracing::info!(address = %placement.address, reason, "this node holds the address no more");
             }
         }
@@ -180,7 +176,7 @@ impl Worker {
     }
 
     /// Clears the dead-node marks that a previous agent left in the kernel. A mark is cleared once the node
-    /// responds. It is kept if this agent's probes also find the node dead.
+    /// responds. The mark stays if this agent's probes also find the node dead.
     fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -7,16 +7,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use futures_util::TryStreamExt;
 use netlink_packet_route::address::AddressScope;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
-use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
+use rtnetlink::{Handle, RouteMessageBuilder};
 
 use crate::core::constants::ROUTE_PROTOCOL;
+use crate::core::links::LOOPBACK_INDEX;
 use crate::io::links::parse::read_subnet;
-use crate::io::links::{LinkError, netlink_error};
+use crate::io::links::{LinkError, connect, netlink_error};
 
 /// The number of the routing table with the anycast routes. Users write this number into the configuration of
 /// their BGP daemon.
 const ROUTE_TABLE: u32 = 7946;
-const LOOPBACK: u32 = 1;
 
 pub struct AnycastRoutes(Handle);
 
@@ -24,9 +24,7 @@ impl AnycastRoutes {
     /// # Errors
     /// When the netlink socket cannot be opened.
     pub fn open() -> Result<Self, LinkError> {
-        let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
-        tokio::spawn(connection);
-        Ok(Self(handle))
+        connect().map(Self)
     }
 
     /// Returns the addresses that the user has put on `lo`.
@@ -34,7 +32,7 @@ impl AnycastRoutes {
     /// # Errors
     /// When the addresses cannot be listed.
     pub async fn addresses(&self) -> Result<BTreeSet<Ipv4Addr>, LinkError> {
-        let request = self.0.address().get().set_link_index_filter(LOOPBACK);
+        let request = self.0.address().get().set_link_index_filter(LOOPBACK_INDEX);
         let messages: Vec<_> = request
             .execute()
             .try_collect()
@@ -55,11 +53,8 @@ impl AnycastRoutes {
     /// # Errors
     /// The first request that the kernel refuses.
     pub async fn sync(&self, desired: &BTreeSet<Ipv4Addr>) -> Result<(), LinkError> {
-        let all = self
-            .0
-            .route()
-            .get(RouteMessageBuilder::<Ipv4Addr>::new().build())
-            .execute();
+        let request = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        let all = self.0.route().get(request).execute();
         let ours = all.try_filter_map(|route| std::future::ready(Ok(destination(&route))));
         let present: BTreeSet<Ipv4Addr> = ours
             .try_collect()
@@ -67,11 +62,11 @@ impl AnycastRoutes {
             .map_err(netlink_error("list", "routes"))?;
         for address in present.difference(desired) {
             let removed = self.0.route().del(route(*address)).execute().await;
-            removed.map_err(netlink_error("remove the anycast route to", &address.to_string()))?;
+            removed.map_err(netlink_error("remove the anycast route to", address))?;
         }
         for address in desired.difference(&present) {
             let added = self.0.route().add(route(*address)).execute().await;
-            added.map_err(netlink_error("add the anycast route to", &address.to_string()))?;
+            added.map_err(netlink_error("add the anycast route to", address))?;
         }
         Ok(())
     }

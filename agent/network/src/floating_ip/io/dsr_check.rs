@@ -84,8 +84,7 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
         // The test packets are IPv4, so the result stays unknown in an IPv6 swarm.
         let responsive = &responsive_nodes(setup) & &peers(&assignments).map(|(node, _)| node).collect();
         let (verdict, missing) = detector.evaluate(&responsive, now);
-        let finding = dsr_status(&assignments, verdict, &missing);
-        publish(&setup.status, finding);
+        publish(&setup.status, dsr_status(&assignments, verdict, &missing));
         let Some(key) = keys.signing_key() else { continue };
         for (to, address) in peers(&assignments).filter(|(node, _)| responsive.contains(node)) {
             let source = spoofed_source(&assignments, setup.self_index, to).unwrap_or(address);
@@ -109,10 +108,7 @@ fn responsive_nodes(setup: &Setup) -> BTreeSet<u32> {
 }
 
 fn dsr_status(assignments: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> DsrStatus {
-    let names: Vec<String> = missing
-        .iter()
-        .map(|&node| node_name(assignments, node).unwrap_or_else(|| format!("node {node}")))
-        .collect();
+    let names: Vec<String> = missing.iter().map(|&node| node_name(assignments, node)).collect();
     let text = match verdict {
         Dsr::Dropped => format!(
             "packets with another node's source address from {} do not arrive",

@@ -154,8 +154,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Notify the receivers only if the previous lease was missing or expired. They do not wait while
-            // a lease is valid.
+            // Notify the receivers only if the previous lease was missing or expired. While a lease is valid,
+            // no receiver waits for its renewal.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

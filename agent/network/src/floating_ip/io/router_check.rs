@@ -17,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use crate::core::floating_ips::Interface;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{ARP_FRAME_LEN, arp_request, parse_arp_reply};
-use crate::floating_ip::io::raw_socket::{RawError, RawSocket};
+use crate::floating_ip::io::raw_socket::{RawSocket, RawSocketError};
 
 /// The time of each router's last ARP reply, by interface index and router address.
 pub type LastReplies = BTreeMap<(u32, Ipv4Addr), Instant>;
@@ -61,7 +61,7 @@ fn routers_to_check(local_ingress: &LocalIngress) -> impl Iterator<Item = (&Inte
 async fn check_routers(
     local_ingress: &mut watch::Receiver<Arc<LocalIngress>>,
     replies: &watch::Sender<Arc<LastReplies>>,
-) -> Result<(), RawError> {
+) -> Result<(), RawSocketError> {
     let socket = RawSocket::receiver()?;
     let mut macs: BTreeMap<(u32, Ipv4Addr), [u8; 6]> = BTreeMap::new();
     let mut tick = interval(POLL_INTERVAL);
@@ -105,7 +105,7 @@ fn receive_replies(
     local_ingress: &LocalIngress,
     replies: &watch::Sender<Arc<LastReplies>>,
     macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
-) -> Result<(), RawError> {
+) -> Result<(), RawSocketError> {
     let mut buffer = [0; ARP_FRAME_LEN];
     while let Some((length, ifindex)) = socket.receive(&mut buffer)? {
         let Some((address, mac)) = parse_arp_reply(&buffer[..length]) else {

@@ -6,10 +6,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_gateway::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
-use skep_model::{Assignments, HostNetworkBackends, HostResolution, NetworkId, ServiceId, v4, v6};
+use skep_model::{
+    Assignments, DenyListChanges, HostNetworkBackends, HostResolution, NetworkId, ServiceId, v4, v6,
+};
 use skep_orchestrator::gateway::no_network_error;
 
+use crate::core::deny_list::DenyRules;
 use crate::core::driver_records::ConnectedEndpoint;
+
+/// Everything that the agent sends to the gateway: the configuration and the deny list. Each gateway process
+/// gets the complete deny list once, and then only its changes.
+#[derive(Debug, Default, PartialEq)]
+pub struct GatewayInput {
+    feed: Feed,
+    bans: DenyRules,
+}
+
+impl GatewayInput {
+    /// Omits the bans if the gateway trusts no proxy. Without proxies, the data plane sees every client's
+    /// address and enforces the bans itself.
+    pub fn new(feed: Feed, assignments: &Assignments, bans: &DenyRules) -> GatewayInput {
+        let bans = match assignments.trusted_proxies.is_empty() {
+            true => DenyRules::default(),
+            false => bans.clone(),
+        };
+        GatewayInput { feed, bans }
+    }
+
+    /// Returns the feed to send to a gateway process that has already applied `previous`.
+    pub fn feed_after(&self, previous: &GatewayInput) -> Feed {
+        let changes = DenyListChanges::between(&previous.bans.list, &self.bans.list);
+        let bans = DenyUpdate {
+            added: changes.added,
+            removed: changes.removed,
+            exempt: self.bans.exempt.iter().copied().collect(),
+        };
+        Feed {
+            bans,
+            ..self.feed.clone()
+        }
+    }
+}
 
 /// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`,
 /// unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
@@ -43,33 +80,25 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
             error,
         }
     });
+    let certificates = assignments.certificates.values().map(|certificate| Certificate {
+        name: certificate.name.clone(),
+        pem: String::from_utf8_lossy(&certificate.pem).into_owned(),
+    });
+    let challenges = assignments.challenges.values().map(|challenge| {
+        let token = challenge.authorization.split('.').next().unwrap_or_default();
+        Challenge {
+            domain: challenge.domain.clone(),
+            token: token.to_string(),
+            authorization: challenge.authorization.clone(),
+        }
+    });
     Some(Feed {
         bans: DenyUpdate::default(),
         settings: gateway.labels.clone(),
         hosts: reach.hosts(&gateway.hosts),
         services: services.collect(),
-        certificates: assignments
-            .certificates
-            .values()
-            .map(|certificate| Certificate {
-                name: certificate.name.clone(),
-                pem: String::from_utf8_lossy(&certificate.pem).into_owned(),
-            })
-            .collect(),
-        challenges: assignments
-            .challenges
-            .values()
-            .map(|challenge| Challenge {
-                domain: challenge.domain.clone(),
-                token: challenge
-                    .authorization
-                    .split('.')
-                    .next()
-                    .unwrap_or_default()
-                    .to_string(),
-                authorization: challenge.authorization.clone(),
-            })
-            .collect(),
+        certificates: certificates.collect(),
+        challenges: challenges.collect(),
     })
 }
 

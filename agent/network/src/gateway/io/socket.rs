@@ -1,6 +1,6 @@
-//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The whole
-//! feed is sent on connect and after each change, as length-prefixed JSON. The gateway acknowledges each
-//! applied message with one line, and sends its counters in further lines.
+//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The
+//! complete feed is sent on connect and after each change, as length-prefixed JSON. The gateway acknowledges
+//! each applied message with one line, and sends its counters in further lines.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
-use crate::gateway::core::input::GatewayInput;
+use crate::gateway::core::config::GatewayInput;
 use crate::gateway::core::stats::GatewayStats;
 
 /// Max number of connected gateway processes. A container has two while a new process takes over from the old

@@ -96,6 +96,7 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
     }
 }
 
+/// Returns the next hops of a route, each as an interface index and an optional IPv4 router.
 pub fn read_hops(route: &RouteMessage) -> Vec<(u32, Option<Ipv4Addr>)> {
     let mut interface = None;
     let mut router = None;
@@ -159,7 +160,9 @@ fn has_info(message: &LinkMessage, info: &LinkInfo) -> bool {
 }
 
 fn read_vxlan(infos: &[LinkInfo]) -> Option<Vxlan> {
-    infos.contains(&LinkInfo::Kind(InfoKind::Vxlan)).then_some(())?;
+    if !infos.contains(&LinkInfo::Kind(InfoKind::Vxlan)) {
+        return None;
+    }
     let mut vxlan = Vxlan {
         port: 0,
         external: false,

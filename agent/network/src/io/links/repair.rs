@@ -48,7 +48,8 @@ impl Links {
             if snapshot.own_routes.get(&prefix) != Some(&desired) {
                 self.add_route(prefix.addr(), prefix.prefix_len(), host, source)
                     .await?;
-                self.add_neighbour(MESH_ADDRESS, host, &GATEWAY_MAC).await?;
+                self.add_neighbour(MESH_ADDRESS.into(), host, &GATEWAY_MAC)
+                    .await?;
             }
         }
         Ok(())
@@ -112,7 +113,7 @@ impl Links {
         let up = LinkUnspec::new_with_index(index).link_group(ENDPOINT_GROUP).up();
         self.set("set up", name, up.build()).await?;
         self.add_route(address, 32, index, None).await?;
-        self.add_neighbour(address, index, &mac(address)).await
+        self.add_neighbour(address.into(), index, &mac(address)).await
     }
 
     /// Returns the permanent neighbour entries, as pairs of interface index and address.

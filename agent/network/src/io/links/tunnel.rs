@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use rtnetlink::{LinkUnspec, LinkWireguard};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
 
-use super::{LinkError, Links, netlink_error};
+use super::{LinkError, Links};
 use crate::core::links::TUNNEL_NAME;
 use crate::io::namespace::Namespace;
 
@@ -25,7 +25,6 @@ impl Links {
         if self.find_by_name(TUNNEL_NAME).await?.is_some() {
             return Ok(());
         }
-
         inside.remove(TUNNEL_NAME).await?;
         inside.create_vxlan(TUNNEL_NAME, port).await?;
         let index = inside.index_of(TUNNEL_NAME).await?;
@@ -51,11 +50,7 @@ impl Links {
     /// When the kernel refuses.
     pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
         let index = self.index_of(name).await?;
-        let request = self.handle.address().add(index, address.into(), 32).replace();
-        request
-            .execute()
-            .await
-            .map_err(netlink_error("add address", &address))?;
+        self.add_address(index, address).await?;
         let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
         self.set("set up", name, up).await
     }
@@ -67,12 +62,8 @@ impl Links {
     /// When the kernel refuses.
     pub async fn route_through_wireguard(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
         let index = self.index_of(name).await?;
-        self.add_route(
-            Ipv4Addr::from(TUNNEL_ADDRESSES),
-            TUNNEL_PREFIX_LEN,
-            index,
-            Some(address),
-        )
-        .await
+        let subnet = Ipv4Addr::from(TUNNEL_ADDRESSES);
+        self.add_route(subnet, TUNNEL_PREFIX_LEN, index, Some(address))
+            .await
     }
 }

@@ -105,7 +105,7 @@ impl Feed {
         let subscribers = dispatcher.subscribers();
         let open: BTreeSet<u64> = subscribers.iter().map(|subscriber| subscriber.session).collect();
         self.sent.retain(|session, _| open.contains(session));
-        self.release(subscribers.iter().map(|subscriber| subscriber.applied_index));
+        self.release(&subscribers);
         let is_in_flight = |subscriber: &&Subscriber| {
             subscriber.applied_index == 0
                 && self
@@ -151,14 +151,7 @@ impl Feed {
         }
         // Check again for tasks to release. A node that needed no message is now up to date, but sends no
         // acknowledgement.
-        if !self.catalog.withdrawn().is_empty()
-            && self.release(
-                dispatcher
-                    .subscribers()
-                    .iter()
-                    .map(|subscriber| subscriber.applied_index),
-            )
-        {
+        if !self.catalog.withdrawn().is_empty() && self.release(&dispatcher.subscribers()) {
             dispatcher.wake.notify_one();
         }
         round
@@ -166,7 +159,8 @@ impl Feed {
 
     /// Allows a task to stop once all nodes have removed it from their network tables (see
     /// `leader/task_release.rs`). Returns whether anything has changed.
-    fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
+    fn release(&mut self, subscribers: &[Subscriber]) -> bool {
+        let applied_indexes = subscribers.iter().map(|subscriber| subscriber.applied_index);
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
         let has_changed = release(&mut self.released, withdrawn, applied_indexes);
         if has_changed {
@@ -248,11 +242,8 @@ impl Dispatcher {
     /// Returns the digest of the peers that the node had cached when it opened the session. Empty if the
     /// session has ended.
     fn peers_digest(&self, subscriber: &Subscriber) -> Vec<u8> {
-        let inner = self.inner.lock();
-        let session = inner
-            .sessions
-            .get(&subscriber.node_id)
-            .filter(|session| session.id == subscriber.session);
+        let mut inner = self.inner.lock();
+        let session = inner.session_mut(&subscriber.node_id, subscriber.session);
         session.map_or_else(Vec::new, |session| session.peers_digest.clone())
     }
 
@@ -260,17 +251,16 @@ impl Dispatcher {
     /// false if the session has ended or its queue is full.
     fn send(&self, subscriber: &Subscriber, index: u64, message: Option<AssignmentsMessage>) -> bool {
         let mut inner = self.inner.lock();
-        let session = inner.sessions.get_mut(&subscriber.node_id);
-        let Some(session) = session.filter(|session| session.id == subscriber.session) else {
+        let Some(session) = inner.session_mut(&subscriber.node_id, subscriber.session) else {
             return false;
         };
         let is_sent = message.is_some();
-        if message.is_some_and(|message| {
-            session
+        if let Some(message) = message
+            && session
                 .messages
                 .try_send(ManagerMessage::Assignments(message.into()))
                 .is_err()
-        }) {
+        {
             return false;
         }
         session.progress.record_computed(index, is_sent);

@@ -192,8 +192,7 @@ impl Shared {
     /// Decrypts every record, and checks for gaps.
     pub(super) fn check(&self) -> Result<(), LogError> {
         self.meta::<VoteRecord>(VOTE)?;
-        let purged = self.meta::<LogIdRecord>(PURGED)?;
-        let mut expected = purged.map(|id| id.index + 1);
+        let mut expected = self.purged()?.map(|id| id.index + 1);
         let log = self.log()?;
         for row in log.range::<u64>(..).map_err(database_error("scan"))? {
             let (key, value) = row.map_err(database_error("scan"))?;

@@ -2,8 +2,6 @@
 //! member. `run/force_new_cluster.rs` has the other steps for that option. Without the option, a former
 //! leader starts as a follower.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use openraft::{CommittedLeaderId, EntryPayload};
 
 use super::disk::{Shared, VOTE, database_error};
@@ -42,15 +40,13 @@ impl LogStore {
             .map_or(0, |vote| vote.leader_id.term)
             .max(last.map_or(0, |id| id.leader_id.term))
             + 1;
-        let members = BTreeMap::from([(raft_id, member)]);
-        let membership = Membership::new(vec![BTreeSet::from([raft_id])], members);
         let log_id = LogId::new(
             CommittedLeaderId::new(term, raft_id),
             last.map_or(0, |id| id.index + 1),
         );
         let entry = LogEntry {
             log_id,
-            payload: EntryPayload::Membership(membership),
+            payload: EntryPayload::Membership(single_voter(raft_id, member)),
         };
         write_now(&self.shared, &Vote::new(term, raft_id), Some(entry))?;
         *self.shared.tip.lock() = Some(log_id);

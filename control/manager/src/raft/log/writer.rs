@@ -7,7 +7,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use openraft::storage::LogFlushed;
-use parking_lot::Mutex;
 use prost::Message;
 use redb::WriteTransaction;
 use tokio::sync::oneshot;
@@ -47,7 +46,7 @@ pub(super) enum Op {
 /// The handle of the writer thread. On drop, the thread writes the commit index and is joined.
 pub(super) struct Writer {
     queue: Option<SyncSender<Op>>,
-    thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+    thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Writer {
@@ -56,7 +55,7 @@ impl Writer {
         let thread = std::thread::spawn(move || run(&shared, &operations));
         Writer {
             queue: Some(queue),
-            thread: Mutex::new(Some(thread)),
+            thread: Some(thread),
         }
     }
 
@@ -69,7 +68,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         self.queue = None;
-        if let Some(thread) = self.thread.lock().take()
+        if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
             tracing::error!("the writer of the Raft log panicked");
@@ -85,11 +84,8 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             Err(RecvTimeoutError::Timeout) => (Vec::new(), false),
             Err(RecvTimeoutError::Disconnected) => (Vec::new(), true),
         };
-        while !batch.is_empty() && batch.len() < MAX_BATCH_SIZE {
-            match operations.try_recv() {
-                Ok(op) => batch.push(op),
-                Err(_) => break,
-            }
+        if !batch.is_empty() {
+            batch.extend(operations.try_iter().take(MAX_BATCH_SIZE - 1));
         }
         let committed = *shared.committed.lock();
         let commit_moved = committed != written_commit;
@@ -192,7 +188,7 @@ fn acknowledge(shared: &Shared, batch: Vec<Op>) {
             Op::Vote { done, .. } | Op::Truncate { done, .. } | Op::Purge { done, .. } => {
                 // The send fails only if the Raft core was stopped.
                 if done.send(()).is_err() {
-                    tracing::debug!("nobody waits for a write of the Raft log");
+                    tracing::debug!("no caller waits for a write of the Raft log");
                 }
             }
         }

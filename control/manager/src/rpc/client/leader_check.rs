@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 
@@ -53,8 +52,7 @@ pub struct RpcLeaderLookup {
 
 impl LeaderLookup for RpcLeaderLookup {
     fn addresses(&self) -> Vec<String> {
-        let mut addresses = self.credentials.managers.borrow().addresses.clone();
-        addresses.shuffle(&mut rand::rng());
+        let mut addresses = self.credentials.shuffled_managers();
         let cached = self.cached.lock();
         addresses.sort_by_key(|address| {
             cached

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::seq::SliceRandom;
 use skep_model::*;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -82,9 +81,7 @@ impl NodeClient {
         let expires_at = Instant::now() + deadline;
         let mut last_error = NO_MANAGER.to_string();
         loop {
-            let mut managers = self.credentials.managers.borrow().addresses.clone();
-            managers.shuffle(&mut rand::rng());
-            for address in managers {
+            for address in self.credentials.shuffled_managers() {
                 let remaining = expires_at.saturating_duration_since(Instant::now());
                 if remaining.is_zero() {
                     return Err(ClientError::Unreachable { last: last_error });
@@ -96,12 +93,8 @@ impl NodeClient {
                         continue;
                     }
                 };
-                match tokio::time::timeout(
-                    remaining,
-                    call(channel, request_with_timeout(request.clone(), remaining)),
-                )
-                .await
-                {
+                let attempt = call(channel, request_with_timeout(request.clone(), remaining));
+                match tokio::time::timeout(remaining, attempt).await {
                     Ok(Ok(Some(response))) => return Ok(response),
                     Ok(Ok(None)) => last_error = format!("{address} does not lead"),
                     Ok(Err(status))
@@ -237,18 +230,14 @@ impl NodeClient {
         let unreachable = |last: String| ClientError::Unreachable { last };
         let mut client = LogsClient::new(self.manager_channel(&request.address, &request.manager_id)?);
         let publishing = self.with_dial_permit(client.publish(ReceiverStream::new(chunks)));
+        let failed = |status: Status| unreachable(format!("{}: {}", request.address, status.message()));
         let mut response = tokio::time::timeout(CALL_TIMEOUT, publishing)
             .await
             .map_err(|_| unreachable(format!("{} did not respond in time", request.address)))?
-            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
+            .map_err(failed)?
             .into_inner();
         // The manager sends no messages. It closes its stream when it needs no more data.
-        while response
-            .message()
-            .await
-            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
-            .is_some()
-        {}
+        while response.message().await.map_err(failed)?.is_some() {}
         Ok(())
     }
 
@@ -264,15 +253,14 @@ impl NodeClient {
     /// IP address. If the target is itself a manager, it is tried as the relay first, so that the data does
     /// not pass through a third node.
     pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<ByteStream, ClientError> {
-        let mut managers = self.credentials.managers.borrow().addresses.clone();
-        managers.shuffle(&mut rand::rng());
+        let mut managers = self.credentials.shuffled_managers();
         managers.sort_by_key(|address| {
             !address
                 .parse::<SocketAddr>()
                 .is_ok_and(|at| at.ip().to_string() == target)
         });
         let mut opened = Err(ClientError::Unreachable {
-            last: "no manager is known".to_string(),
+            last: NO_MANAGER.to_string(),
         });
         for address in managers {
             let mut client = ReverseTunnelClient::new(self.manager_channel(&address, ANY_MANAGER)?);

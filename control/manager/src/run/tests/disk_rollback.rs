@@ -115,7 +115,7 @@ async fn restored_database_does_not_elect_stale_manager() {
     let three = three.start().await;
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
-    let recorded = *two.running.group().high_water_mark().rollback().borrow();
+    let recorded = two.running.group().high_water_mark().rollback();
     assert!(recorded.is_some_and(|rollback| rollback.acked_index >= rollback.stored_index + 30));
     let one = one.start().await;
     let nodes = [one, two, three];
@@ -151,14 +151,7 @@ async fn rolled_back_manager_catches_up_while_another_is_down() {
     let two = two.start().await;
     one.write("after").await.unwrap();
     until("it has all again", || two.count("late") == 40 && two.has("after")).await;
-    assert!(
-        two.running
-            .group()
-            .high_water_mark()
-            .rollback()
-            .borrow()
-            .is_some()
-    );
+    assert!(two.running.group().high_water_mark().rollback().is_some());
     let three = three.start().await;
     until("the third follows", || three.count("late") == 40).await;
     one.running.cut_off(true);

@@ -2,7 +2,7 @@
 //! known yet, IPv4 together with IPv6, floating IPs and unknown networks.
 
 use super::*;
-use crate::tables::{IngressEntry, LocalEndpoint, ServiceEntry, UplinkEntry};
+use crate::tables::{EndpointEntry, IngressEntry, LocalEndpoint, ServiceEntry, UplinkEntry};
 use std::net::Ipv4Addr;
 
 fn ip(last: u8) -> IpAddr {
@@ -58,16 +58,16 @@ fn build_contents(tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>
 #[test]
 fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
     let before = build_contents(&tables(vec![ip(3), ip(4)]), &BTreeMap::new());
-    assert_eq!(before.endpoints[&key(4097, ip(2))].backends, 2);
+    assert_eq!(before.endpoints[&endpoint_key(4097, ip(2))].backends, 2);
     let after = build_contents(&tables(vec![ip(4)]), &before.endpoints);
-    let endpoint = after.endpoints[&key(4097, ip(3))];
+    let endpoint = after.endpoints[&endpoint_key(4097, ip(3))];
     assert_eq!((endpoint.vip, endpoint.flags), (address(ip(2)), ENDPOINT_LEAF));
     assert_eq!(after.sources.values().next().map(|s| s.vip), Some(address(ip(2))));
     assert_eq!(after.interfaces[&7].vip, address(ip(2)));
     let mut gone = tables(vec![]);
     gone.services.clear();
     assert!(
-        build_contents(&gone, &after.endpoints).endpoints[&key(4097, ip(3))]
+        build_contents(&gone, &after.endpoints).endpoints[&endpoint_key(4097, ip(3))]
             .vip
             .is_none()
     );
@@ -76,7 +76,7 @@ fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
 #[test]
 fn a_backend_without_an_endpoint_is_left_out() {
     let contents = build_contents(&tables(vec![ip(3), ip(99)]), &BTreeMap::new());
-    assert_eq!(contents.endpoints[&key(4097, ip(2))].backends, 1);
+    assert_eq!(contents.endpoints[&endpoint_key(4097, ip(2))].backends, 1);
     assert_eq!(contents.backends.len(), 1);
 }
 
@@ -111,7 +111,7 @@ fn each_family_has_its_records_and_one_mac_address() {
             (interface.address, interface.network_config),
             (address(ip), network_config)
         );
-        let endpoint = contents.endpoints[&key(4097, ip)];
+        let endpoint = contents.endpoints[&endpoint_key(4097, ip)];
         assert_eq!(endpoint.mac_tail, tail);
         assert!(endpoint.flags & ENDPOINT_ENCRYPTED != 0);
     }
@@ -156,5 +156,5 @@ fn unknown_network_allows_no_sends_and_no_cleartext() {
     unknown.networks.clear();
     let contents = build_contents(&unknown, &BTreeMap::new());
     assert_eq!(contents.interfaces[&7].network_config, UNKNOWN_NETWORK);
-    assert!(contents.endpoints[&key(4097, ip(3))].flags & ENDPOINT_ENCRYPTED != 0);
+    assert!(contents.endpoints[&endpoint_key(4097, ip(3))].flags & ENDPOINT_ENCRYPTED != 0);
 }

@@ -40,8 +40,8 @@ pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Code {
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return drop(reason);
     }
-    // Let the client's resets through. The client answers our reset with its own reset, which tells the task
-    // that the connection is over.
+    // Let the client's resets through. The client responds to our reset with its own, which closes the
+    // connection at the task.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;
     }

@@ -32,7 +32,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
         return drop(DropReason::SpoofedArp);
     };
     let network = source.network;
-    let own = own_mac(scratch.container, arp.sender_mac, arp.sender_be);
+    let own = is_own_mac(scratch.container, arp.sender_mac, arp.sender_be);
     if !own {
         return drop(DropReason::SpoofedArp);
     }
@@ -103,7 +103,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     }
     let mac = own.mac;
     let own_ifindex = own.ifindex;
-    let held = until_ns(arp.target_be) > now_ns();
+    let held = lease_end_ns(arp.target_be) > now_ns();
     let announced = arp.sender_be == arp.target_be;
     if announced && !held {
         // The stack must see the announcement to update its neighbour table.
@@ -121,12 +121,12 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
 
 /// Returns when this node's lease on a floating IP ends, or 0 if it has no lease.
 #[inline(always)]
-pub fn until_ns<A: Ip>(address_be: A) -> u64 {
+pub fn lease_end_ns<A: Ip>(address_be: A) -> u64 {
     // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     unsafe { HOLDERS.get(address_be.address()) }.map_or(0, |holder| holder.until_ns)
 }
 
-/// Returns the current time, on the same clock as [`until_ns`].
+/// Returns the current time, on the same clock as [`lease_end_ns`].
 #[inline(always)]
 pub fn now_ns() -> u64 {
     // SAFETY: the helper takes no arguments.
@@ -134,9 +134,9 @@ pub fn now_ns() -> u64 {
 }
 
 /// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the most likely
-/// address, and is checked first, to save a map look-up.
+/// address, and is checked first, to save a map lookup.
 #[inline(always)]
-pub fn own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
+pub fn is_own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
     if mac[0] != 0x02 || mac[1] != 0x42 {
         return false;
     }

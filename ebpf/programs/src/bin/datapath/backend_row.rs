@@ -10,7 +10,7 @@ use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, Row, TaskValue, published};
 
 use crate::bounded_loops::repeat;
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{ROWS, TASKS};
 use crate::scratch::Scratch;
 

@@ -10,7 +10,7 @@ use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
 use crate::bounded_loops::repeat;
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{NODES, mark, node};
 use crate::scratch::{NO_PORT, Scratch};
 use crate::{backend_row, flow_lookup, flow_routes};

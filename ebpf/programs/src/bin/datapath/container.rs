@@ -76,7 +76,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     }
     let source_be = scratch.headers.source_be;
     let destination_be = scratch.headers.destination_be;
-    if !arp::own_mac(
+    if !arp::is_own_mac(
         scratch.container,
         ethernet.source,
         source_be.likely_tail(interface),
@@ -211,7 +211,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         return refuse(DropReason::ControlPort);
     }
     // Refuse packets that the host would route to another local container. Isolation must not depend on the
-    // firewall, which anybody may flush.
+    // firewall, which other programs may flush.
     let ifindex = transmit::route(skb, scratch.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);

@@ -1,4 +1,4 @@
-//! The differences between IPv4 and IPv6 in table, route and neighbour look-ups. See `src/family/` for
+//! The differences between IPv4 and IPv6 in table, route and neighbour lookups. See `src/family/` for
 //! headers and ICMP errors.
 
 use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;

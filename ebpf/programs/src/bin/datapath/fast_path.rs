@@ -4,8 +4,8 @@
 //! A large incoming TCP packet may be a GSO packet. Its tunnel offload flags survive decapsulation, because
 //! bpf_skb_adjust_room() does not clear them. A socket ignores them, but a NIC would segment the packet
 //! wrongly. So large packets take the fast path only to a container that cannot forward them. Other large
-//! packets go through the device. The small packets of their stream follow them for a while, to keep the
-//! order.
+//! packets go through the device. To avoid reordering, small packets of the same stream then go through
+//! the device too, for `DRAIN_MS`.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
@@ -69,13 +69,13 @@ impl Frame {
     }
 
     #[inline(always)]
-    fn word_be(&self, at: usize) -> u16 {
+    fn u16_be(&self, at: usize) -> u16 {
         // SAFETY: as above.
         unsafe { ((self.begin + at) as *const u16).read_unaligned() }
     }
 
     #[inline(always)]
-    fn double_be(&self, at: usize) -> u32 {
+    fn u32_be(&self, at: usize) -> u32 {
         // SAFETY: as above.
         unsafe { ((self.begin + at) as *const u32).read_unaligned() }
     }
@@ -90,11 +90,11 @@ pub fn is_vxlan(context: &TcContext) -> bool {
     const MORE_FRAGMENTS_OR_OFFSET_BE: u16 = 0x3fff_u16.to_be();
     let frame = Frame::new(context);
     frame.has(L3 + 20 + 8)
-        && frame.word_be(L3 - 2) == ETHERTYPE_IPV4.to_be()
+        && frame.u16_be(L3 - 2) == ETHERTYPE_IPV4.to_be()
         && frame.byte(L3) == PLAIN
         && frame.byte(L3 + 9) == UDP
-        && frame.word_be(L3 + 6) & MORE_FRAGMENTS_OR_OFFSET_BE == 0
-        && frame.word_be(L3 + 22) == data_port_be()
+        && frame.u16_be(L3 + 6) & MORE_FRAGMENTS_OR_OFFSET_BE == 0
+        && frame.u16_be(L3 + 22) == data_port_be()
 }
 
 /// Whether this VXLAN packet may take the fast path.
@@ -107,7 +107,7 @@ pub fn accepts(context: &TcContext) -> bool {
     if !frame.has(INNER + 24) || skb.is_for_another_host() {
         return false;
     }
-    let is_plain = frame.word_be(L3 + 28) == HAS_VNI_BE && frame.word_be(L3 + 30) == 0;
+    let is_plain = frame.u16_be(L3 + 28) == HAS_VNI_BE && frame.u16_be(L3 + 30) == 0;
     // Of the routing mesh packets, accept only replies. The others may have to be refused or forwarded, which
     // can fail on the fast path: a driver's encapsulation flag survives decapsulation, and the kernel then
     // refuses to resize or encapsulate the packet.
@@ -118,7 +118,7 @@ pub fn accepts(context: &TcContext) -> bool {
     }
     // The VXLAN device must copy a congestion mark to the inner header (RFC 6040).
     let is_marked = frame.byte(L3 + 1) & ECN_CE == ECN_CE;
-    if !is_plain || is_marked || frame.word_be(INNER - 2) != ETHERTYPE_IPV4.to_be() {
+    if !is_plain || is_marked || frame.u16_be(INNER - 2) != ETHERTYPE_IPV4.to_be() {
         return false;
     }
     let is_gso = skb.segment_size() != 0;
@@ -127,7 +127,7 @@ pub fn accepts(context: &TcContext) -> bool {
     }
     let mut stream = 0;
     for at in (INNER + 12..INNER + 24).step_by(2) {
-        stream = stream * 31 + u32::from(frame.word_be(at));
+        stream = stream * 31 + u32::from(frame.u16_be(at));
     }
     let stream = stream % BULK_SLOTS;
     let Some(last_ms) = BULK.get_ptr_mut(stream) else {
@@ -135,13 +135,13 @@ pub fn accepts(context: &TcContext) -> bool {
     };
     // SAFETY: helper without arguments.
     let now_ms = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32;
-    let is_big = is_gso || u16::from_be(frame.word_be(INNER + 2)) > MAX_SMALL_LEN;
+    let is_big = is_gso || u16::from_be(frame.u16_be(INNER + 2)) > MAX_SMALL_LEN;
     // SAFETY, for both accesses: the value is one integer that any CPU may write.
     let before_ms = unsafe { *last_ms };
     if !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS {
         return true;
     }
-    if is_leaf(vni, frame.double_be(INNER + 16)) {
+    if is_leaf(vni, frame.u32_be(INNER + 16)) {
         return true;
     }
     if is_big && before_ms != now_ms {
@@ -183,16 +183,16 @@ pub fn decapsulate(context: &TcContext) -> Code {
     if !frame.has(L3 + ENCAP_LEN) {
         return PASS;
     }
-    let remote = frame.double_be(L3 + 12).to_be();
-    let destination_be = frame.double_be(L3 + 16);
-    let vni = frame.double_be(L3 + 32).to_be() >> 8;
+    let remote = frame.u32_be(L3 + 12).to_be();
+    let destination_be = frame.u32_be(L3 + 16);
+    let vni = frame.u32_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
     // Drop a packet from the node's own address, as the kernel would. `from_overlay` would accept it, because
     // the node is in its own peer table.
     if remote.to_be() == destination_be {
         return drop(DropReason::UnknownPeer);
     }
-    if destination_be != own_underlay_be() || skb.unwrap(ENCAP_LEN).is_err() {
+    if destination_be != own_underlay_be() || skb.pop_tunnel_headers(ENCAP_LEN).is_err() {
         return PASS;
     }
     if skb.store(0, &macs).is_err() {
@@ -219,7 +219,7 @@ pub fn take_outer_header() -> Option<&'static OuterHeader> {
     is_set.then_some(buffer)
 }
 
-/// Scratch space for the route look-up and the outer headers. Header bytes that are always zero are never
+/// Scratch space for the route lookup and the outer headers. Header bytes that are always zero are never
 /// written.
 #[repr(C)]
 struct EncapBuffer {
@@ -275,7 +275,7 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     head[42] = 8;
     [_, head[46], head[47], head[48]] = vni.to_be_bytes();
     head[50..64].copy_from_slice(&inner[..14]);
-    if skb.wrap(ENCAP_LEN).is_err() {
+    if skb.push_tunnel_headers(ENCAP_LEN).is_err() {
         return UNDECIDED;
     }
     if skb.store(0, head).is_err() {

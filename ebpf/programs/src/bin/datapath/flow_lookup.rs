@@ -9,7 +9,7 @@ use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
 
 use crate::bounded_loops::repeat;
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::node;
 use crate::scratch::{NO_PORT, Scratch};
 use crate::{backend_row, flows};
@@ -60,7 +60,7 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     let opens = scratch.headers.opens();
     let tuple = scratch.headers.tuple;
     scratch.port = NO_PORT;
-    let mut over = NO_PORT;
+    let mut closed_port = NO_PORT;
     for number in 0..SNAT_PORTS + 1 {
         if scratch.port != NO_PORT && flows::have_own_ports() != 0 {
             return false;
@@ -83,12 +83,12 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             continue;
         };
         let own_port_be = flows::client_port(found.value, port_be);
-        let same = A::of(&found.value.dialed) == tuple.destination_be
+        let is_same_flow = A::of(&found.value.dialed) == tuple.destination_be
             && found.value.dialed_port_be == tuple.destination_port_be
             && own_port_be == tuple.source_port_be;
-        if !same {
-            if over == NO_PORT && is_closed(found.value) {
-                over = u32::from(port_be);
+        if !is_same_flow {
+            if closed_port == NO_PORT && is_closed(found.value) {
+                closed_port = u32::from(port_be);
             }
             continue;
         }
@@ -99,12 +99,12 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
         if !opens {
             // Remove the closed flow. Otherwise it would match the newer connection's packets later, when the
             // published port's task list no longer counts as recently changed.
-            flows::forget(&scratch.key);
+            flows::remove_closed(&scratch.key);
         }
         return false;
     }
     if scratch.port == NO_PORT {
-        scratch.port = over;
+        scratch.port = closed_port;
     }
     false
 }

@@ -1,5 +1,6 @@
 //! Reports traffic and dropped packets to user space while `skep flows` runs. If a packet passes several
-//! nodes, this file decides which node reports it. See `src/sampler.rs` for how many packets are reported.
+//! nodes, this file decides which node reports it. See `src/flow_sampler.rs` for how many packets are
+//! reported.
 //!
 //! These programs are loaded only while `skep flows` runs. At other times, their tail call slot is empty, and
 //! the call costs nothing. Once they are loaded, they see every packet. For a packet that they do not report,
@@ -39,7 +40,7 @@ fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
     let is_dropped = skb.cb(0) == VERDICT_DROP;
     if let Some(scratch) = A::scratch() {
-        if is_dropped || is_ours(scratch) {
+        if is_dropped || is_reported_here(scratch) {
             // Rare packets have their own budget, so that bulk traffic does not hide them.
             let is_rare = is_dropped || audited(scratch) != 0 || opens_connection(scratch);
             let weight = scratch.sampler.weight(window(), is_rare);
@@ -47,7 +48,7 @@ fn run<A: Family>(context: &TcContext) -> i32 {
                 emit_sample(&skb, scratch, weight, is_dropped);
             }
         }
-        forget(scratch);
+        clear_sampled_fields(scratch);
     }
     action(&skb)
 }
@@ -67,7 +68,7 @@ pub fn action(skb: &Skb) -> i32 {
 /// Whether this node should report the packet. Only one node reports each packet: the container's node for a
 /// container's packet, and the task's node for a packet to a published port.
 #[inline(always)]
-fn is_ours<A: Family>(scratch: &Scratch<A>) -> bool {
+fn is_reported_here<A: Family>(scratch: &Scratch<A>) -> bool {
     scratch.return_path == RETURN_PEER || (scratch.return_path != 0 && !scratch.to.destination_be.is_none())
 }
 
@@ -126,7 +127,7 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
 /// Clears the fields of `scratch` that the next packet may leave unset, so that its sample does not show this
 /// packet's values. Only the first samples of a `skep flows` run can still contain stale data.
 #[inline(always)]
-pub fn forget<A: Family>(scratch: &mut Scratch<A>) {
+pub fn clear_sampled_fields<A: Family>(scratch: &mut Scratch<A>) {
     scratch.headers.l4 = 0;
     scratch.to.destination_be = A::default();
     scratch.network = 0;

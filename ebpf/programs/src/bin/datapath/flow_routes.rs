@@ -13,7 +13,7 @@ use skep_ebpf_programs::parse::Ethernet;
 use crate::backend_row;
 use crate::bounded_loops::repeat;
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{PUBLISHED, ROUTES, mesh_vni, node};
 use crate::scratch::{Scratch, read_clock};
 use crate::skb::Skb;

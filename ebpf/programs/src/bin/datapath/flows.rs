@@ -23,7 +23,7 @@ use crate::scratch::Scratch;
 /// -EEXIST: the map already has the key (errno.h).
 const EXISTS: i32 = -17;
 
-/// The result of a flow look-up.
+/// The result of a flow lookup.
 pub struct Found {
     pub value: &'static mut FlowValue,
     half_open: bool,
@@ -93,15 +93,15 @@ fn set_key<A: Family>(
 /// Looks up `scratch.key`. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
 pub fn find<A: Family>(scratch: &Scratch<A>, kind: u8) -> Option<Found> {
-    let found = look_up(&scratch.key, kind);
+    let found = lookup(&scratch.key, kind);
     if found.is_some() || moving() == 0 || adopt(&scratch.key) == 0 {
         return found;
     }
-    look_up(&scratch.key, kind)
+    lookup(&scratch.key, kind)
 }
 
 #[inline(always)]
-fn look_up(key: &FlowKey, kind: u8) -> Option<Found> {
+fn lookup(key: &FlowKey, kind: u8) -> Option<Found> {
     let (pointer, half_open) = match FLOWS.get_ptr_mut(key) {
         Some(pointer) => (pointer, false),
         None => match half_open(kind, key.protocol).get_ptr_mut(key) {
@@ -134,8 +134,8 @@ fn has_quota(kind: u8, protocol: u8) -> bool {
     HalfOpen::of(kind, protocol) == HalfOpen::Datagrams
 }
 
-/// Copies a flow from the previous layout's tables during an upgrade. The flow thus keeps working before user
-/// space has copied it. Returns 0 if there is no such flow.
+/// Copies a flow from the previous layout's tables during an upgrade, so that the flow works even before user
+/// space has migrated it. Returns 0 if there is no such flow.
 #[inline(never)]
 fn adopt(key: &FlowKey) -> u32 {
     let (pointer, was_established) = match FLOWS_BEFORE.get_ptr(key) {
@@ -152,11 +152,11 @@ fn adopt(key: &FlowKey) -> u32 {
             }
         }
     };
-    // SAFETY: as in `look_up`; the helper copies it.
+    // SAFETY: as in `lookup`. The insert copies the value.
     let value = unsafe { &*pointer };
     let kept = was_established && is_open(value) && FLOWS.insert(key, value, u64::from(BPF_NOEXIST)).is_ok();
     if !kept {
-        // The insert may lose a race or find the table full. The caller's second look-up handles both cases.
+        // The insert may lose a race or find the table full. The caller's second lookup handles both cases.
         let table = half_open(key.kind, key.protocol);
         table.insert(key, value, u64::from(BPF_NOEXIST)).unwrap_or(());
     }
@@ -206,8 +206,8 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
         return false;
     }
     // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this
-    // look-up, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs
-    // no look-up, because the task's kernel responds to a SYN immediately.
+    // lookup, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs
+    // no lookup, because the task's kernel responds to a SYN immediately.
     scratch.key.protocol == TCP || table.get_ptr(&scratch.key).is_some()
 }
 
@@ -308,7 +308,7 @@ fn record_pressure(now_s: u32) {
 
 /// Removes a closed TCP flow of a published port. Closed flows are in the half-open table.
 #[inline(always)]
-pub fn forget(key: &FlowKey) {
+pub fn remove_closed(key: &FlowKey) {
     // Another CPU may have removed it already.
     HALF_OPEN.remove(key).unwrap_or(());
 }
@@ -325,7 +325,7 @@ fn update_last_seen<A: Family>(scratch: &Scratch<A>, value: &mut FlowValue) {
 /// Removes the fragment entry of a datagram that goes to the node's stack. An earlier datagram to a published
 /// port may have had the same ID, and its entry would misdirect the later fragments.
 #[inline(always)]
-pub fn forget_fragments<A: Family>(scratch: &mut Scratch<A>) {
+pub fn remove_fragment_entry<A: Family>(scratch: &mut Scratch<A>) {
     set_fragment_key(scratch, 0);
     // Usually there is no entry.
     FRAGMENTS.remove(&scratch.fragment).unwrap_or(());

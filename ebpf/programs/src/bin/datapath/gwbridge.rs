@@ -10,7 +10,7 @@ use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_ING
 use skep_ebpf_programs::headers::{TCP, UDP};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be};
 use crate::policy;

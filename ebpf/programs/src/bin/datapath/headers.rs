@@ -4,7 +4,7 @@
 use skep_ebpf_programs::{nat, parse};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 

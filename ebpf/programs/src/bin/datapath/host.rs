@@ -1,4 +1,4 @@
-//! Handles packets that the node's own processes send to published ports. `sockets.rs` redirects these
+//! Handles packets that the node's own processes send to published ports. `socket_hooks.rs` redirects these
 //! connections into the node's own veth pair. The agent's flow announcements arrive on that pair too.
 //! `gwbridge.rs` handles all other packets on it.
 
@@ -42,7 +42,7 @@ pub fn run(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
     }
-    if !mesh::look_up(scratch) {
+    if !mesh::find_port(scratch) {
         return refuse(DropReason::NoBackend);
     }
     scratch.entry = node();

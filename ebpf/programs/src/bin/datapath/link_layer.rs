@@ -20,7 +20,7 @@ use crate::skb::Skb;
 pub const IGNORE: u32 = u32::MAX;
 
 /// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_`
-/// bits, or [`IGNORE`]. This is a global function: see `global.rs`.
+/// bits, or [`IGNORE`]. This is a global function: see `global_functions.rs`.
 #[unsafe(export_name = "link_layer_normalize")]
 #[inline(never)]
 pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {

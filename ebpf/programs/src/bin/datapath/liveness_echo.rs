@@ -18,7 +18,7 @@ const UDP_HEADER: usize = 8;
 /// Whether the packet has the size and port of an echo packet. Packets from the probe port are excluded, so
 /// that echoes cannot loop.
 #[inline(always)]
-pub fn is_likely<A: Family>(scratch: &Scratch<A>) -> bool {
+pub fn is_candidate<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;
     headers.protocol == UDP
         && headers.form == FORM_UNFRAGMENTED

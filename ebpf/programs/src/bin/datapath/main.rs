@@ -1,6 +1,6 @@
 //! The entry points of the eBPF programs on network interfaces. The logic of `from_container` is in
-//! `container.rs`, and likewise for `from_uplink`, `from_overlay` and `from_host`. See `sockets.rs` for the
-//! programs on sockets.
+//! `container.rs`, and likewise for `from_uplink`, `from_overlay` and `from_host`. See `socket_hooks.rs` for
+//! the programs on sockets.
 #![no_std]
 #![no_main]
 #![feature(asm_experimental_arch)]
@@ -19,7 +19,7 @@ mod flow_lookup;
 mod flow_monitor;
 mod flow_routes;
 mod flows;
-mod global;
+mod global_functions;
 mod gwbridge;
 mod headers;
 mod host;
@@ -36,11 +36,11 @@ mod reject;
 mod router_containers;
 mod scratch;
 mod skb;
-mod sockets;
+mod socket_hooks;
 #[cfg(feature = "trace")]
 mod trace;
 mod transmit;
-mod tunnel;
+mod transmit_vxlan;
 mod uplink;
 mod verdict;
 mod vip;
@@ -62,7 +62,7 @@ fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A
         Some(scratch) => {
             let code = program(&mut skb, scratch);
             let code = reject::complete(&mut skb, scratch, code);
-            tunnel::complete(&mut skb, code)
+            transmit_vxlan::complete(&mut skb, code)
         }
         None => verdict::drop(DropReason::MissingConfig),
     };
@@ -80,7 +80,7 @@ fn enter(
     v6: u32,
     otherwise: Code,
 ) -> i32 {
-    if !is_open() {
+    if !is_active() {
         return TC_ACT_UNSPEC;
     }
     let mut skb = Skb::new(context.skb.skb);
@@ -94,8 +94,9 @@ fn enter(
     run(context, program)
 }
 
+/// Whether these programs handle packets. During an upgrade, they wait until user space sets `GATE`.
 #[inline(always)]
-fn is_open() -> bool {
+fn is_active() -> bool {
     maps::gated() == 0 || maps::GATE.get(0).is_some_and(|open| *open != 0)
 }
 
@@ -129,7 +130,7 @@ pub fn from_overlay_v6(context: TcContext) -> i32 {
 /// Handles packets from outside clients. Runs on ingress of an uplink.
 #[classifier]
 pub fn from_uplink(context: TcContext) -> i32 {
-    if !is_open() {
+    if !is_active() {
         return TC_ACT_UNSPEC;
     }
     let flags = link_layer::normalize(context.skb.skb);
@@ -155,7 +156,7 @@ pub fn from_uplink_v6(context: TcContext) -> i32 {
 /// node's own veth pair.
 #[classifier]
 pub fn from_host(context: TcContext) -> i32 {
-    if !is_open() {
+    if !is_active() {
         return TC_ACT_UNSPEC;
     }
     run(&context, host::run)

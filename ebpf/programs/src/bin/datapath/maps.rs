@@ -140,8 +140,8 @@ pub static FOREIGN: Queue<[u8; FOREIGN_LENGTH]> = Queue::pinned(2048, 0);
 /// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to evict flows.
 #[map]
 pub static PRESSURE: Array<u32> = Array::pinned(1, 0);
-/// 1 as long as no flow has ever needed a substitute (SNAT) client port. Look-ups then try only the client's
-/// real port.
+/// The value is 1 until the first flow needs a substitute (SNAT) client port. While it is 1, lookups try only
+/// the client's real port.
 #[map]
 pub static OWN_PORTS: Array<u32> = Array::pinned(1, 0);
 #[map]
@@ -174,7 +174,7 @@ pub static PROGRAMS: ProgramArray = ProgramArray::pinned(4, 0);
 /// The sampling programs of `flow_monitor.rs`. The kernel clears this map when the agent exits.
 #[map]
 pub static WATCH: ProgramArray = ProgramArray::with_max_entries(2, 0);
-/// The number of the current sampling window. See `src/sampler.rs`.
+/// The number of the current sampling window. See `src/flow_sampler.rs`.
 #[map]
 pub static SAMPLE_WINDOW: Array<u32> = Array::with_max_entries(1, 0);
 /// The packet samples for `skep flows`. The loader sets the size.
@@ -239,14 +239,14 @@ constant!(data_port_be, DATA_PORT_BE, u16);
 constant!(moving, MOVING, u32);
 constant!(gated, GATED, u32);
 constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
+constant!(host_mac, HOST_MAC, [u8; 6]);
+
 /// Whether this is one of the link-local addresses that stand for published ports in a node's own traffic:
 /// the mesh address or a placeholder.
 #[inline(always)]
 pub fn is_host_placeholder(address_be: u32) -> bool {
     address_be == mesh_address_be() || is_placeholder(address_be)
 }
-
-constant!(host_mac, HOST_MAC, [u8; 6]);
 
 /// Whether the node is marked as dead, or as running without its agent.
 #[inline(always)]

@@ -12,7 +12,7 @@ use skep_ebpf_programs::headers::{TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{
     ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
@@ -28,7 +28,7 @@ use crate::{backend_row, flood, flows, link_layer};
 
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
-pub fn look_up<A: Family>(scratch: &mut Scratch<A>) -> bool {
+pub fn find_port<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let tuple = scratch.headers.tuple;
     let key = PublishedKey {
         address: if scratch.dedicated != 0 {
@@ -77,7 +77,7 @@ fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Add
 }
 
 global! {
-    /// Handles a client's packet after [`look_up`]. The caller must set `entry`, `origin` and `return_path`
+    /// Handles a client's packet after [`find_port`]. The caller must set `entry`, `origin` and `return_path`
     /// in `scratch`. For a packet from another node, it must also set `mesh`.
     pub fn forward(skb, scratch) = decide_and_execute
 }
@@ -98,7 +98,7 @@ fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Cod
 fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     match scratch.mesh.action {
         Action::Deliver | Action::Open => deliver(skb, scratch),
-        Action::Forward | Action::Miss => send_on(skb, scratch),
+        Action::Forward | Action::Miss => forward_to_node(skb, scratch),
         Action::Refuse => no_task(scratch),
         Action::Collision => refuse(DropReason::FlowCollision),
         Action::Throttle | Action::Visit => drop(DropReason::SearchLimit),
@@ -121,7 +121,7 @@ fn no_task<A: Family>(scratch: &Scratch<A>) -> Code {
 /// Sends the packet to the chosen node, or back to the entry node. Only the task's node translates the
 /// packet.
 #[inline(always)]
-fn send_on<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let (kind, next) = match scratch.mesh.action {
         Action::Miss => (MESH_MISS, scratch.entry),
         _ => (MESH_FORWARD, scratch.mesh.target),
@@ -179,8 +179,8 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         flags |= FLOW_DSR;
     }
     if scratch.mesh.action == Action::Open {
-        let is_clients = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
-        if is_clients && flood::must_retransmit(scratch) != 0 {
+        let is_outside_tcp = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
+        if is_outside_tcp && flood::must_retransmit(scratch) != 0 {
             return drop(DropReason::SynFlood);
         }
         set_value(scratch, client_port_be, address);
@@ -216,7 +216,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 
 /// Handles a task's reply to a client of a published port. Applies only if `task_be` has a matching routing
 /// mesh flow in `scratch.network`. Sets the source to the address that the client dialed. The packet leaves
-/// through the node that [`exit`] selects, or directly in mode `dsr`.
+/// through the node that [`exit_node`] selects, or directly in mode `dsr`.
 #[inline(never)]
 pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Code {
     let tuple = scratch.headers.tuple;
@@ -238,19 +238,19 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     };
     flows::touch_reverse(scratch, found);
     let client_be = client.0;
-    // If the client is this node, the look-up finds no route. The reply then returns through the entry node.
+    // If the client is this node, the lookup finds no route. The reply then returns through the entry node.
     let direct = if flags & u32::from(FLOW_DSR) != 0 {
         route(skb, dialed_be, client_be)
     } else {
         0
     };
-    let to_host_of = origin == ORIGIN_HOST;
+    let is_host_client = origin == ORIGIN_HOST;
     let exit = if direct != 0 {
         node()
-    } else if to_host_of {
+    } else if is_host_client {
         return_node
     } else {
-        exit(scratch, flags, dialed_be, return_node)
+        exit_node(scratch, flags, dialed_be, return_node)
     };
     let remote = if exit == node() {
         0
@@ -259,7 +259,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     };
     // If the node through which the reply should leave is no longer in the swarm, send it from this node,
     // provided that this node has the dialed address.
-    let here = exit == node() || (remote == 0 && !to_host_of && is_own(dialed_be));
+    let here = exit == node() || (remote == 0 && !is_host_client && is_own(dialed_be));
     if !here && remote == 0 {
         return drop(DropReason::DeadNode);
     }
@@ -278,26 +278,25 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
             return drop(DropReason::RewriteFailed);
         }
         to_remote_node(skb, mesh_vni(), remote)
-    } else if to_host_of {
+    } else if is_host_client {
         to_host(skb)
     } else {
-        leave(skb, dialed_be, client_be)
+        send_to_client(skb, dialed_be, client_be)
     }
 }
 
 /// Selects the node through which a reply leaves. For a floating IP, this is its active node, so that a
-/// failover moves all flows at once, including idle ones. Otherwise, it is the flow's entry node,
-/// `remembered`.
+/// failover moves all flows at once, including idle ones. Otherwise, it is `entry_node`.
 ///
 /// If the entry node or its agent is down, and this node also has the address (as with anycast), the reply
 /// leaves from this node.
 #[inline(always)]
-pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
+pub fn exit_node<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, entry_node: u32) -> u32 {
     let here = node();
     let address = dialed_be.address();
     if flags & u32::from(FLOW_INGRESS) != 0 {
         let holder = match unsafe { HOLDERS.get(address) } {
-            Some(entry) if scratch.now_s > entry.updated_s + HOLDER_TTL_S => return remembered,
+            Some(entry) if scratch.now_s > entry.updated_s + HOLDER_TTL_S => return entry_node,
             Some(entry) => entry.node,
             None => 0,
         };
@@ -305,12 +304,12 @@ pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembere
             return holder;
         }
         let leaves_here = unsafe { OWN_ADDRESSES.get(address) }.is_some_and(|own| own.ifindex != 0);
-        return if leaves_here { here } else { remembered };
+        return if leaves_here { here } else { entry_node };
     }
-    if remembered != here && is_marked(remembered) && is_own(dialed_be) {
+    if entry_node != here && is_marked(entry_node) && is_own(dialed_be) {
         return here;
     }
-    remembered
+    entry_node
 }
 
 /// Whether this node may use the address as a source.
@@ -322,7 +321,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
 /// Sends a translated reply from this node to the client. Any node may use a floating IP as the source, even
 /// if it is not the active node.
 #[inline(always)]
-pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
+pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
     if source_be.is_host_placeholder() {
         return to_host(skb);
     }

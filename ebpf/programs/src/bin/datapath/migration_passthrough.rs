@@ -10,7 +10,7 @@ use crate::family::Family;
 use crate::maps::PASSED_FLOWS;
 use crate::scratch::Scratch;
 
-/// Whether the packet must go to the node's stack. Call this after `mesh::look_up` has found its port.
+/// Whether the packet must go to the node's stack. Call this only after `mesh::find_port` has succeeded.
 #[inline(always)]
 pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
     let flags = scratch.published.flags;

@@ -10,7 +10,7 @@ use skep_ebpf_programs::neighbour::{
 };
 use skep_ebpf_programs::packet::{L3, Packet};
 
-use crate::arp::{now_ns, until_ns};
+use crate::arp::{lease_end_ns, now_ns};
 use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
@@ -93,7 +93,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     }
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let is_ingress = unsafe { OWN_ADDRESSES.get(target) }.is_some_and(|own| own.flags & OWN_INGRESS != 0);
-    if is_ingress && until_ns(target) <= now_ns() {
+    if is_ingress && lease_end_ns(target) <= now_ns() {
         return drop(DropReason::IngressArp);
     }
     PASS

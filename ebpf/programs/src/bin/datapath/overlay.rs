@@ -180,7 +180,7 @@ fn from_mesh<A: Family>(
     if header.kind == MESH_REPLY {
         let source_be = scratch.headers.source_be;
         let client_be = scratch.headers.destination_be;
-        return mesh::leave(skb, source_be, client_be);
+        return mesh::send_to_client(skb, source_be, client_be);
     }
     let action = match header.kind {
         MESH_FORWARD => Action::Visit,
@@ -210,7 +210,7 @@ fn from_mesh<A: Family>(
     if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
     }
-    if !mesh::look_up(scratch) {
+    if !mesh::find_port(scratch) {
         return refuse(DropReason::NoBackend);
     }
     mesh::forward(skb, scratch)

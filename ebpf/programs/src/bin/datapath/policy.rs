@@ -1,5 +1,5 @@
 //! Enforces network policy on each packet. `policy_rules.rs` decides whether a connection is allowed. This
-//! file stores the decision in a flow, so that replies pass and later packets need one look-up.
+//! file stores the decision in a flow, so that replies pass and later packets need one lookup.
 //!
 //! The nodes at both ends check a packet. The sender's node refuses it, so that the client fails at once. The
 //! receiver's node drops it silently, in case the sender's node has older rules.
@@ -17,7 +17,7 @@ use skep_ebpf_programs::headers::{
 
 use crate::family::Family;
 use crate::flows;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
 use crate::policy_rules::{self, ALLOW, AUDITED, Decision, is_enforced};
 use crate::scratch::{Path, Scratch, read_clock};
@@ -39,7 +39,7 @@ pub fn between<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: b
     check(scratch, local)
 }
 
-/// This is a separate function to save stack.
+/// Sets the path of a packet that passes no router container. This is a separate function to save stack.
 #[inline(never)]
 fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: u32) {
     let headers = &scratch.headers;
@@ -281,8 +281,8 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     }
 }
 
-/// Whether an allowed packet makes its sender the client of a new flow. A TCP connection that is already open
-/// gets a flow too, if its ports show who the client is.
+/// Whether an allowed packet starts a new flow, with its sender as the client. A TCP connection that is
+/// already open gets a flow too, if its ports show which end is the client.
 #[inline(always)]
 fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;

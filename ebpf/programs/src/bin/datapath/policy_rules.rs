@@ -5,7 +5,7 @@ use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, RuleKey, Workload, is_public};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{
     EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, WORKLOADS,
 };

@@ -10,13 +10,13 @@ use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::response::{icmp_error, reset};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{mesh_vni, node};
 use crate::scratch::{QUOTED_FRAGMENT, RETURN_MESH, RETURN_PEER, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{into_peer, out_of, to_mesh_node};
 use crate::verdict::{Code, REDIRECTED, TOO_BIG, drop, is_refusal, replied, unreplied};
-use crate::{mesh, tunnel};
+use crate::{mesh, transmit_vxlan};
 
 /// The number of bytes that an ICMP error quotes: the IP header and 8 bytes of the transport header.
 const QUOTED: usize = 28;
@@ -158,7 +158,7 @@ fn write_error<A: Family, const LENGTH: usize>(
 #[inline(never)]
 fn send_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Code) -> Code {
     let code = send_back(skb, scratch);
-    match tunnel::complete(skb, code) {
+    match transmit_vxlan::complete(skb, code) {
         REDIRECTED => replied(refusal),
         code => code,
     }
@@ -171,9 +171,9 @@ fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if scratch.return_path == RETURN_MESH {
         let dialed_be = scratch.headers.destination_be;
         let client_be = scratch.headers.source_be;
-        let exit = mesh::exit(scratch, scratch.flags, dialed_be, scratch.entry);
+        let exit = mesh::exit_node(scratch, scratch.flags, dialed_be, scratch.entry);
         if exit == node() {
-            return mesh::leave(skb, dialed_be, client_be);
+            return mesh::send_to_client(skb, dialed_be, client_be);
         }
         return to_mesh_node(skb, scratch, mesh_vni(), exit, MeshHeader::reply(node()));
     }

@@ -12,7 +12,7 @@ use skep_ebpf_programs::parse;
 use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
 use crate::scratch::{Path, Scratch};
 use crate::skb::Skb;

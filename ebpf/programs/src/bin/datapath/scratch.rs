@@ -7,10 +7,10 @@ use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
     Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, Row, RuleKey, Workload,
 };
+use skep_ebpf_programs::flow_sampler::Sampler;
 use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::flow_search::Budget;
-use skep_ebpf_programs::sampler::Sampler;
 
 /// The values of `Scratch::return_path`, which says how a response gets back to the packet's sender.
 pub const RETURN_PEER: u32 = 1;
@@ -38,7 +38,7 @@ pub struct Scratch<A> {
     pub ranking: Ranking,
     pub eviction: u32,
     pub found: u32,
-    /// The flow announcement that is being stored. During a route look-up, it holds the key of the packet's
+    /// The flow announcement that is being stored. During a route lookup, it holds the key of the packet's
     /// flow instead.
     pub route: Announcement,
     pub network: u32,
@@ -108,8 +108,7 @@ pub struct PolicyScratch<A> {
     pub rule: RuleKey,
     /// The identity of the DNS pattern that allows the connection, or 0.
     pub pattern: u64,
-    /// The client's service and the address that it has called, as the key of `RESOLVED` and of
-    /// `EGRESS_NETWORKS`.
+    /// The key of `RESOLVED` and `EGRESS_NETWORKS`: the client's service and the destination address.
     pub destination: EgressKey,
     pub prefix: Key<EgressKey>,
     pub path: Path<A>,

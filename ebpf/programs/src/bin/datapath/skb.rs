@@ -1,5 +1,5 @@
 //! Implements the packet interface of `src/packet.rs` for the kernel's `__sk_buff`. Uses eBPF helper
-//! functions to read and write bytes, resize the packet, update checksums and make room for tunnel headers.
+//! functions to read and write bytes, resize the packet, update checksums and insert tunnel headers.
 
 use core::mem::MaybeUninit;
 
@@ -100,6 +100,7 @@ impl Skb {
         unsafe { (*self.0).mark = mark };
     }
 
+    /// Whether the packet's type is PACKET_OTHERHOST.
     #[inline(always)]
     pub fn is_for_another_host(&self) -> bool {
         unsafe { (*self.0).pkt_type == 3 }
@@ -151,7 +152,7 @@ impl Skb {
     /// Inserts space for the tunnel headers after the Ethernet header. A GSO packet keeps its segment size,
     /// so its segments must fit with the new headers.
     #[inline(always)]
-    pub fn wrap(&mut self, bytes: usize) -> Result<(), AccessError> {
+    pub fn push_tunnel_headers(&mut self, bytes: usize) -> Result<(), AccessError> {
         const INNER_ETHERNET: u64 = 14 << BPF_ADJ_ROOM_ENCAP_L2_SHIFT;
         let flags = BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH;
         let flags = u64::from(flags | BPF_F_ADJ_ROOM_FIXED_GSO) | INNER_ETHERNET;
@@ -160,7 +161,7 @@ impl Skb {
 
     /// Removes bytes after the Ethernet header.
     #[inline(always)]
-    pub fn unwrap(&mut self, bytes: usize) -> Result<(), AccessError> {
+    pub fn pop_tunnel_headers(&mut self, bytes: usize) -> Result<(), AccessError> {
         let difference = -(bytes as i32);
         // Without the flag, the kernel would add the removed bytes to a GSO packet's segment size.
         let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);

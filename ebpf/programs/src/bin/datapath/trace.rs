@@ -8,7 +8,7 @@ use aya_log_ebpf::info;
 use skep_ebpf_common::{Address, VERDICT_DROP, VERDICT_REDIRECT};
 
 use crate::family::Family;
-use crate::flow_monitor::{action, forget};
+use crate::flow_monitor::{action, clear_sampled_fields};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 
@@ -26,15 +26,15 @@ pub fn trace_v6(context: TcContext) -> i32 {
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
     if let Some(scratch) = A::scratch() {
-        arrived(context, &skb, scratch);
-        decided(context, &skb, scratch);
-        forget(scratch);
+        log_packet(context, &skb, scratch);
+        log_verdict(context, &skb, scratch);
+        clear_sampled_fields(scratch);
     }
     action(&skb)
 }
 
 #[inline(always)]
-fn arrived<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
+fn log_packet<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
     let headers = &scratch.headers;
     if headers.l4 == 0 {
         info!(
@@ -61,7 +61,7 @@ fn arrived<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
 }
 
 #[inline(always)]
-fn decided<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
+fn log_verdict<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
     if !scratch.to.destination_be.is_none() {
         info!(
             context,

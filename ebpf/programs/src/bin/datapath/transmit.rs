@@ -174,7 +174,7 @@ pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
 }
 
 /// Whether the node's stack would route the packet to a local container. The programs check this themselves,
-/// because anybody may flush the firewall.
+/// because other programs may flush the firewall.
 #[inline(always)]
 pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> bool {
     let ifindex = route(skb, headers.source_be, headers.destination_be);

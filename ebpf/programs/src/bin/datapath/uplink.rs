@@ -66,7 +66,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
-    if ingress == 0 && liveness_echo::is_likely(scratch) {
+    if ingress == 0 && liveness_echo::is_candidate(scratch) {
         return liveness_echo::reflect(skb, scratch);
     }
     scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
@@ -76,7 +76,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     // have no port.
     scratch.network = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
-    let is_published = known && mesh::look_up(scratch);
+    let is_published = known && mesh::find_port(scratch);
     if is_published && scratch.published.flags & published::DENY_LIST != 0 {
         let code = deny_list::check(scratch);
         if code != UNDECIDED {
@@ -94,7 +94,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         || (ingress == 0 && migration_passthrough::is_passed(scratch))
     {
         if form == FORM_FIRST_FRAGMENT {
-            flows::forget_fragments(scratch);
+            flows::remove_fragment_entry(scratch);
         }
         return if ingress == 0 {
             PASS
@@ -164,8 +164,8 @@ fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     {
         return reject::echo(skb, scratch);
     }
-    let until_ns = arp::until_ns(headers.destination_be);
-    if until_ns != 0 && until_ns + ADDRESS_LIFETIME_NS > arp::now_ns() {
+    let lease_end_ns = arp::lease_end_ns(headers.destination_be);
+    if lease_end_ns != 0 && lease_end_ns + ADDRESS_LIFETIME_NS > arp::now_ns() {
         return PASS;
     }
     refuse(DropReason::NotHeld)

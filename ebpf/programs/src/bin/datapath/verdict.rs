@@ -58,7 +58,7 @@ pub const fn drop_or_refuse(reason: u32, is_refused: bool) -> Code {
     (if is_refused { REFUSE } else { DROP }) | (reason & REASON)
 }
 
-/// The verdict that drops the packet and answers with an ICMP "packet too big" error. The error has the
+/// The verdict that drops the packet and replies with an ICMP "packet too big" error. The error has the
 /// source `scratch.icmp_source_be` and reports `scratch.mtu`. It is sent at the end of the program.
 pub const TOO_BIG: Code = 0x800 | DropReason::TooBig as u32;
 
@@ -97,6 +97,7 @@ pub fn finish(skb: &mut Skb, code: Code) -> i32 {
     TC_ACT_UNSPEC
 }
 
+/// Increments a counter. The slots 0 to 3 count received, passed, redirected and dropped packets.
 #[inline(always)]
 fn count(slot: u32) {
     if let Some(counter) = COUNTERS.get_ptr_mut(slot) {

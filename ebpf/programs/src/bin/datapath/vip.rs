@@ -11,7 +11,7 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, TCP, Tuple, UDP};
 
 use crate::family::Family;
-use crate::global::global;
+use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
 use crate::scratch::{Scratch, read_clock};
@@ -184,12 +184,12 @@ fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     let Some(endpoint) = endpoint(scratch, task_be) else {
         return false;
     };
-    let away = if scratch.headers.protocol == TCP {
+    let is_node_down = if scratch.headers.protocol == TCP {
         is_marked(endpoint.node)
     } else {
         is_gone(endpoint.node)
     };
-    endpoint.flags & ENDPOINT_SERVING != 0 && !away
+    endpoint.flags & ENDPOINT_SERVING != 0 && !is_node_down
 }
 
 /// Selects a backend by hash. Skips dead nodes, and uses nodes whose agent is down only as a fallback.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_ebpf_common::hash::mix;
+
 /// The max number of observers per node. In a swarm of up to 16 nodes, all nodes probe each other.
 pub const MAX_OBSERVERS: usize = 15;
 
@@ -19,7 +21,7 @@ fn observers_of(node: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut others: Vec<(u64, u32)> = nodes
         .iter()
         .filter(|other| **other != node)
-        .map(|other| (mix(u64::from(node) << 32 | u64::from(*other)), *other))
+        .map(|other| (weight(node, *other), *other))
         .collect();
     if others.len() > MAX_OBSERVERS {
         others.select_nth_unstable(MAX_OBSERVERS);
@@ -28,12 +30,10 @@ fn observers_of(node: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     others.into_iter().map(|(_, other)| other).collect()
 }
 
-/// Hashes a number with the finalizer of SplitMix64.
-fn mix(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+/// Hashes a pair of nodes with SplitMix64. The candidates with the lowest weights become observers.
+fn weight(node: u32, candidate: u32) -> u64 {
+    let pair = u64::from(node) << 32 | u64::from(candidate);
+    mix(pair.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
 
 #[cfg(test)]

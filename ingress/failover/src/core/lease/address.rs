@@ -20,6 +20,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
 /// only from the managers.
 const MAX_GOSSIPED_OWNERS: usize = 128;
 
+/// This node's state for one floating IP.
 #[derive(Debug)]
 pub struct Address {
     me: u32,
@@ -86,7 +87,7 @@ impl Address {
     /// address.
     pub fn own_tenure(&self) -> Option<Tenure> {
         let holds = self.owner.until().is_some() && self.owner.outgoing.is_none();
-        holds.then(|| self.holder_state.tenure())
+        holds.then_some(self.holder_state.tenure)
     }
 
     pub fn mark_changed(&mut self) {
@@ -154,7 +155,7 @@ impl Address {
             number: claim.number,
             epoch: self.lease.epoch,
             verdict,
-            term: self.holder_state.term,
+            term: self.holder_state.tenure.term,
             holder: self.holder_state.holder,
         };
         self.outbox.push((from, Part::ClaimResponse(response)));
@@ -178,7 +179,7 @@ impl Address {
                 let is_better = is_better(&self.lease, to, self.me);
                 if response.holder == Some(to) || (is_better && self.owner.defers(now)) {
                     self.suspend_campaign(now + left, now);
-                    // Tell `to` that this node has withdrawn its claim, so that `to` retries at once.
+                    // Notify `to` that this node has withdrawn its claim, so that `to` retries at once.
                     self.send_release(to, self.owner.number);
                 }
             }
@@ -202,13 +203,14 @@ impl Address {
             let previous_holder = handed_by
                 .or(self.holder_state.lapsed())
                 .or(self.holder_state.holder);
-            if let Some(previous_holder) =
-                previous_holder.filter(|previous_holder| *previous_holder != self.me)
+            if let Some(previous_holder) = previous_holder
+                && previous_holder != self.me
             {
                 self.owner.back_off_from(previous_holder, now);
             }
             // Choose a term that is higher than any term that the granting observers have reported.
-            let term = self.holder_state.term.max(self.owner.seen_term).saturating_add(1);
+            let known_term = self.holder_state.tenure.term;
+            let term = known_term.max(self.owner.seen_term).saturating_add(1);
             self.holder_state
                 .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
             // Announce the new holder at once.
@@ -245,11 +247,11 @@ impl Address {
             let yields = if self.lease.observers.len() == 2 {
                 is_better(&self.lease, from, self.me)
             } else {
-                tenure.term > self.holder_state.term
+                tenure.term > self.holder_state.tenure.term
             };
             if !is_transferee && !yields {
-                if tenure.term >= self.holder_state.term {
-                    self.holder_state.term = tenure.term.saturating_add(1);
+                if tenure.term >= self.holder_state.tenure.term {
+                    self.holder_state.tenure.term = tenure.term.saturating_add(1);
                     self.owner.next = now;
                     self.changed = true;
                 }
@@ -279,8 +281,8 @@ impl Address {
             return;
         }
         let index = self.lease.index;
-        let able = rank(&self.lease, self.me).is_some() && !self.stopping;
-        if !able || !context.environment.may_hold(index, false) {
+        let is_eligible = rank(&self.lease, self.me).is_some() && !self.stopping;
+        if !is_eligible || !context.environment.may_hold(index, false) {
             self.outbox.push((from, Part::Refuse { index }));
             return;
         }
@@ -336,7 +338,7 @@ impl Address {
     /// learn from it that they must wait. The previous holder learns that it must step down.
     fn recipients(&self) -> BTreeSet<u32> {
         let lease = &self.lease;
-        let previous_holder = self.holder_state.tenure().previous;
+        let previous_holder = self.holder_state.tenure.previous;
         let all = lease.observers.iter().chain(&lease.owners).copied();
         all.chain(previous_holder)
             .chain(self.holder_state.holder)

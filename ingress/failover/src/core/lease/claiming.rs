@@ -34,10 +34,12 @@ const DEFER_PERIOD: Duration = Duration::from_millis(800);
 /// The max number of claims to remember. It covers all claims that can be sent during one lease.
 const MAX_PENDING_CLAIMS: usize = 20;
 
+/// This node's state as an *owner*: a node that may hold the address, whether or not it holds it now.
 #[derive(Debug, Default)]
 pub struct Owner {
     /// The number of the latest claim.
     pub number: u64,
+    /// The numbers of the latest claims, each with the time when it was sent.
     sent: VecDeque<(u64, Duration)>,
     /// The earliest time at which each observer's grant can expire.
     granted: BTreeMap<u32, Duration>,
@@ -54,6 +56,7 @@ pub struct Owner {
     handed_to: BTreeSet<u32>,
     /// Whether this node has announced that it is the holder.
     pub is_announced: bool,
+    /// For each node, the time until which it is not offered the address.
     backoffs: BTreeMap<u32, Duration>,
     /// Whether this node's vote suffices: the only other observer is silent, and this node is still
     /// connected.
@@ -132,7 +135,7 @@ impl Owner {
         let bound = *sent + LEASE - MARGIN;
         let until = self.granted.entry(observer).or_insert(bound);
         *until = bound.max(*until);
-        let until = self.bound_until(lease, me).filter(|until| now < *until);
+        let until = self.majority_until(lease, me).filter(|until| now < *until);
         let longer = until.is_some() && until > self.until;
         if longer {
             self.until = until;
@@ -142,7 +145,7 @@ impl Owner {
     }
 
     /// The time until which this node has grants from a majority.
-    fn bound_until(&self, lease: &Lease, me: u32) -> Option<Duration> {
+    fn majority_until(&self, lease: &Lease, me: u32) -> Option<Duration> {
         let observers = &lease.observers;
         if self.alone && is_one_of_two(lease, me) {
             return self.granted.get(&me).copied();
@@ -236,7 +239,7 @@ impl Owner {
         detector: &FailureDetector,
         now: Duration,
     ) -> Decision {
-        let settled = if must_leave {
+        let min_uptime = if must_leave {
             Duration::ZERO
         } else {
             FAILBACK_DELAY
@@ -248,7 +251,7 @@ impl Owner {
             let is_backed_off = self.backoffs.get(&owner).is_some_and(|until| now < *until);
             let is_responsive = detector
                 .responsive_for(owner, now)
-                .is_some_and(|time| time >= settled);
+                .is_some_and(|time| time >= min_uptime);
             if owner != me && !is_backed_off && is_responsive && !detector.is_quiet(owner, now) {
                 return Decision::Transfer(owner);
             }

@@ -8,6 +8,7 @@ use crate::core::message::{Claim, Verdict};
 /// The duration of a grant. During this time, the observer denies the claims of other nodes.
 pub const LEASE: Duration = Duration::from_millis(400);
 
+/// This node's vote on one address.
 #[derive(Debug)]
 pub struct Observer {
     /// When the agent started. Grants from before that time are forgotten.
@@ -125,28 +126,24 @@ impl Observer {
 
     /// Releases the grant of `from`, if the granted claim's number is at most `number`.
     pub fn release(&mut self, from: u32, number: u64, now: Duration) {
-        let Some(mut grant) = self.grant else { return };
+        let Some(grant) = self.grant else { return };
         let predecessor = grant
             .predecessor
             .filter(|predecessor| predecessor.holder != from && now < predecessor.until);
         let is_released = grant.to == from && grant.number <= number;
-        if grant.reserved_by == Some(from) || (is_released && predecessor.is_none()) {
-            self.grant = None;
-            return;
-        }
-        match predecessor {
-            Some(Predecessor { holder, until }) if is_released => {
-                grant = Grant {
-                    to: holder,
-                    until,
-                    number: 0,
-                    reserved_by: None,
-                    predecessor: None,
-                };
-            }
-            _ => grant.predecessor = predecessor,
-        }
-        self.grant = Some(grant);
+        self.grant = if grant.reserved_by == Some(from) {
+            None
+        } else if is_released {
+            predecessor.map(|predecessor| Grant {
+                to: predecessor.holder,
+                until: predecessor.until,
+                number: 0,
+                reserved_by: None,
+                predecessor: None,
+            })
+        } else {
+            Some(Grant { predecessor, ..grant })
+        };
     }
 }
 

@@ -8,12 +8,9 @@ use crate::core::message::Tenure;
 
 #[derive(Clone, Debug)]
 pub struct HolderState {
-    /// The latest known term. The term rises with each change of holder.
-    pub term: u64,
     pub holder: Option<u32>,
-    since_unix_ms: u64,
-    previous: Option<u32>,
-    reason: Reason,
+    /// The latest known term, and the last change of holder.
+    pub tenure: Tenure,
     /// When the holder was last confirmed.
     pub last_seen: Duration,
 }
@@ -21,11 +18,13 @@ pub struct HolderState {
 impl HolderState {
     pub fn new(now: Duration) -> Self {
         Self {
-            term: 0,
             holder: None,
-            since_unix_ms: 0,
-            previous: None,
-            reason: Reason::Nobody,
+            tenure: Tenure {
+                term: 0,
+                since_unix_ms: 0,
+                previous: None,
+                reason: Reason::Nobody,
+            },
             last_seen: now,
         }
     }
@@ -33,18 +32,9 @@ impl HolderState {
     pub fn status(&self) -> LeaseStatus {
         LeaseStatus {
             holder: self.holder,
-            since_unix_ms: self.since_unix_ms,
-            previous: self.previous,
-            reason: self.reason,
-        }
-    }
-
-    pub fn tenure(&self) -> Tenure {
-        Tenure {
-            term: self.term,
-            since_unix_ms: self.since_unix_ms,
-            previous: self.previous,
-            reason: self.reason,
+            since_unix_ms: self.tenure.since_unix_ms,
+            previous: self.tenure.previous,
+            reason: self.tenure.reason,
         }
     }
 
@@ -53,21 +43,18 @@ impl HolderState {
     /// over when a majority of the observers restarts.
     pub fn learn(&mut self, node: u32, tenure: &Tenure, now: Duration) -> bool {
         let other = self.holder.is_some_and(|holder| holder != node);
-        if other && tenure.term <= self.term {
+        if other && tenure.term <= self.tenure.term {
             return false;
         }
-        self.term = tenure.term;
         self.holder = Some(node);
-        self.since_unix_ms = tenure.since_unix_ms;
-        self.previous = tenure.previous;
-        self.reason = tenure.reason;
+        self.tenure = *tenure;
         self.last_seen = now;
         true
     }
 
     /// Records an observer's confirmation of the known holder.
     pub fn confirm(&mut self, node: Option<u32>, term: u64, now: Duration) {
-        if self.holder.is_some() && node == self.holder && term >= self.term {
+        if self.holder.is_some() && node == self.holder && term >= self.tenure.term {
             self.last_seen = now;
         }
     }
@@ -75,9 +62,9 @@ impl HolderState {
     /// Records that the holder has lost the address.
     pub fn end(&mut self, reason: impl FnOnce(u32) -> Reason, unix_ms: u64) {
         if let Some(holder) = self.holder.take() {
-            self.previous = Some(holder);
-            self.reason = reason(holder);
-            self.since_unix_ms = unix_ms;
+            self.tenure.previous = Some(holder);
+            self.tenure.reason = reason(holder);
+            self.tenure.since_unix_ms = unix_ms;
         }
     }
 
@@ -85,19 +72,19 @@ impl HolderState {
     pub fn begin(&mut self, me: u32, term: u64, handed_by: Option<u32>, unix_ms: u64, now: Duration) {
         self.end(Reason::LeaseEnded, unix_ms);
         if let Some(from) = handed_by {
-            self.previous = Some(from);
-            self.reason = Reason::HandedOver(from);
-        } else if self.reason == Reason::Nobody {
-            self.reason = Reason::FirstHolder;
+            self.tenure.previous = Some(from);
+            self.tenure.reason = Reason::HandedOver(from);
+        } else if self.tenure.reason == Reason::Nobody {
+            self.tenure.reason = Reason::FirstHolder;
         }
-        self.term = term;
+        self.tenure.term = term;
         self.holder = Some(me);
-        self.since_unix_ms = unix_ms;
+        self.tenure.since_unix_ms = unix_ms;
         self.last_seen = now;
     }
 
     /// The previous holder, if the address has no holder now.
     pub fn lapsed(&self) -> Option<u32> {
-        self.previous.filter(|_| self.holder.is_none())
+        self.tenure.previous.filter(|_| self.holder.is_none())
     }
 }

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use super::extensions::{MAX_HASHES, MAX_NODES};
+use super::parts::{MAX_HASHES, MAX_NODES};
 use super::*;
 use crate::core::lease_status::Reason;
 use crate::core::probe_spec::Lease;

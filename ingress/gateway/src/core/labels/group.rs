@@ -36,9 +36,30 @@ pub struct LabelGroup {
 /// A middleware as its labels define it. Two middlewares with equal names and fields are the same.
 pub type MiddlewareSpec = LabelGroup;
 
+/// The groups that have been found so far, by lower-case name.
+#[derive(Default)]
+struct Groups {
+    routers: BTreeMap<String, LabelGroup>,
+    services: BTreeMap<String, LabelGroup>,
+    middlewares: BTreeMap<String, LabelGroup>,
+}
+
+impl Groups {
+    /// Returns the named group, and creates it if necessary. [`Section::Other`] has no groups.
+    fn entry(&mut self, section: Section, name: &str) -> Option<&mut LabelGroup> {
+        let groups = match section {
+            Section::Routers => &mut self.routers,
+            Section::Services => &mut self.services,
+            Section::Middlewares => &mut self.middlewares,
+            Section::Other => return None,
+        };
+        Some(groups.entry(name.to_string()).or_default())
+    }
+}
+
 pub fn group_labels(labels: &Labels) -> GroupedLabels {
     let mut grouped = GroupedLabels::default();
-    let mut groups: [BTreeMap<String, LabelGroup>; 3] = Default::default();
+    let mut groups = Groups::default();
     // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
     for (label, value) in labels {
         let key = label.to_lowercase();
@@ -50,22 +71,13 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
             refuse(&mut groups, &key);
             continue;
         };
-        let is_skep_label = key.starts_with("skep.");
-        let group = match found.section {
-            Section::Routers => 0,
-            Section::Services => 1,
-            Section::Middlewares => 2,
-            Section::Other => {
-                grouped.has_skep_labels |= is_skep_label;
-                grouped.problems.extend(remark(label, found.label));
-                grouped
-                    .general
-                    .insert(found.field.to_string(), value.trim().to_string());
-                continue;
-            }
+        grouped.has_skep_labels |= key.starts_with("skep.") && found.section != Section::Middlewares;
+        let value = value.trim().to_string();
+        let Some(named) = groups.entry(found.section, found.name) else {
+            grouped.problems.extend(remark(label, found.label));
+            grouped.general.insert(found.field.to_string(), value);
+            continue;
         };
-        grouped.has_skep_labels |= is_skep_label && group != 2;
-        let named = groups[group].entry(found.name.to_string()).or_default();
         if named.name.is_empty() {
             let end = key.len() - found.field.len() - 1;
             // The prefix has the same length in `label`, unless lowercasing changed the length.
@@ -85,30 +97,23 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
                 .refused
                 .get_or_insert_with(|| format!("`{}` is not supported", found.field));
         }
-        named
-            .fields
-            .insert(found.field.to_string(), value.trim().to_string());
+        named.fields.insert(found.field.to_string(), value);
     }
-    let [routers, services, middlewares] = groups.map(BTreeMap::into_values);
     GroupedLabels {
-        routers: routers.collect(),
-        services: services.collect(),
-        middlewares: middlewares.map(Arc::new).collect(),
+        routers: groups.routers.into_values().collect(),
+        services: groups.services.into_values().collect(),
+        middlewares: groups.middlewares.into_values().map(Arc::new).collect(),
         ..grouped
     }
 }
 
 /// Disables a router, service or middleware that has an unknown label. The label could be a misspelt
 /// `middlewares`, and the route would then be served without its password check.
-fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
+fn refuse(groups: &mut Groups, key: &str) {
     let (section, name, field) = known_labels::split_key(key);
-    let group = match section {
-        Section::Routers => 0,
-        Section::Services => 1,
-        Section::Middlewares => 2,
-        Section::Other => return,
+    let Some(named) = groups.entry(section, name) else {
+        return;
     };
-    let named = groups[group].entry(name.to_string()).or_default();
     if named.name.is_empty() {
         named.name = name.to_string();
         named.label = key
@@ -123,14 +128,11 @@ fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
 }
 
 fn unknown(label: &str, key: &str) -> Problem {
-    match known_labels::nearest(key) {
-        Some(near) => Problem::new(
-            Severity::Error,
-            label,
-            format!("there is no such label; is it `{near}`?"),
-        ),
-        None => Problem::new(Severity::Error, label, "there is no such label"),
-    }
+    let text = match known_labels::nearest(key) {
+        Some(near) => format!("there is no such label; is it `{near}`?"),
+        None => "there is no such label".to_string(),
+    };
+    Problem::new(Severity::Error, label, text)
 }
 
 fn remark(label: &str, known: &known_labels::Label) -> Option<Problem> {

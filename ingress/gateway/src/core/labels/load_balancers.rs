@@ -4,7 +4,7 @@
 use sha1::{Digest, Sha1};
 
 use super::group::LabelGroup;
-use super::value_parser::Options;
+use super::value_parser::{Options, parse_port};
 use crate::core::label_problem::{Problem, Severity};
 
 /// A *target* is the destination of a router's requests. Traefik calls it a service. One swarm service can
@@ -53,8 +53,7 @@ pub fn parse(
         });
     }
     let targets = services.iter().map(|service| {
-        let options = Options::new(&service.fields, "loadbalancer.");
-        target(service, &options, port).unwrap_or_else(|error| {
+        target(service, port).unwrap_or_else(|error| {
             problems.push(Problem::new(Severity::Error, &service.label, &error));
             TargetSpec::closed(&service.name, error)
         })
@@ -74,10 +73,11 @@ impl TargetSpec {
     }
 }
 
-fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Result<TargetSpec, String> {
+fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, String> {
     if let Some(reason) = &service.refused {
         return Err(reason.clone());
     }
+    let options = Options::new(&service.fields, "loadbalancer.");
     let Some(port) = options.text("server.port").or(port) else {
         // A missing port is not reported as a label problem here. Instead, each router that uses the target
         // shows the reason in its state.
@@ -87,10 +87,9 @@ fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Re
         );
         return Ok(TargetSpec::closed(&service.name, reason));
     };
-    let valid = port.parse().ok().filter(|port| *port != 0);
     Ok(TargetSpec {
         name: service.name.clone(),
-        port: Ok(valid.ok_or_else(|| format!("`{port}` is no port"))?),
+        port: Ok(parse_port(port)?),
         scheme: match options.text("server.scheme").unwrap_or("http") {
             "http" | "" => Scheme::Http,
             "https" => Scheme::Https,
@@ -98,11 +97,7 @@ fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Re
             other => return Err(format!("the scheme `{other}` must be http, https or h2c")),
         },
         passes_host: options.text("passhostheader").is_none() || options.flag("passhostheader")?,
-        sticky: if options.has("sticky.cookie") {
-            sticky(&service.name, options)?
-        } else {
-            None
-        },
+        sticky: sticky(&service.name, &options)?,
     })
 }
 
@@ -114,7 +109,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
             .text(name)
             .is_some_and(|value| !value.eq_ignore_ascii_case("true"))
     };
-    if is_off("sticky") || is_off("sticky.cookie") {
+    if !options.has("sticky.cookie") || is_off("sticky") || is_off("sticky.cookie") {
         return Ok(None);
     }
     let text = |name: &str| {

@@ -24,7 +24,7 @@ pub struct RouterSpec {
     pub middlewares: Vec<String>,
     pub service: ServiceRef,
     pub tls: Option<TlsSpec>,
-    /// The reason why the router cannot do what its labels ask for, if any.
+    /// The reason why the router cannot work as its labels describe, if any.
     pub refused: Option<String>,
     /// An estimate of which requests the router was meant to match. It is set only if the rule or the
     /// priority is invalid, or if a label is unknown or unsupported.
@@ -121,11 +121,10 @@ fn router(
     if let Err(error) = &parsed_priority {
         problems.push(Problem::new(Severity::Error, label("priority"), error));
     }
-    let explicit = parsed_priority
-        .clone()
-        .ok()
-        .flatten()
-        .filter(|priority| *priority != 0);
+    let explicit = match parsed_priority {
+        Ok(Some(priority)) if priority != 0 => Some(priority),
+        _ => None,
+    };
     let priority = explicit.unwrap_or(text.len() as i64);
     // An unknown label may be a misspelled `rule` or `priority`.
     let unclear = group.refused.as_ref().or(parsed_priority.as_ref().err());
@@ -142,9 +141,9 @@ fn router(
         rule,
         entry_points: options.strings("entrypoints"),
         middlewares: options.strings("middlewares"),
-        service: match options.text("service") {
-            Some(name) if !name.is_empty() => ServiceRef::Named(name.to_string()),
-            _ => default_service.clone(),
+        service: match options.non_empty("service") {
+            Some(name) => ServiceRef::Named(name.to_string()),
+            None => default_service.clone(),
         },
         refused: group.refused.clone().or_else(|| tls_options(&options)),
         tls: tls(&options),

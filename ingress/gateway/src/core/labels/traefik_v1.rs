@@ -82,20 +82,15 @@ fn modern_labels(name: &str, segment: &Segment<'_>) -> Vec<String> {
     {
         lines.push(format!("traefik.http.routers.{name}.tls=true"));
     }
-    for (old, new) in [
-        ("frontend.priority", "routers.{}.priority"),
-        ("port", "services.{}.loadbalancer.server.port"),
-    ] {
-        lines.extend(
-            segment
-                .get(old)
-                .map(|value| format!("traefik.http.{}={value}", new.replace("{}", name))),
-        );
+    if let Some(priority) = segment.get("frontend.priority") {
+        lines.push(format!("traefik.http.routers.{name}.priority={priority}"));
+    }
+    let server = format!("traefik.http.services.{name}.loadbalancer.server");
+    if let Some(port) = segment.get("port") {
+        lines.push(format!("{server}.port={port}"));
     }
     if let Some(scheme) = segment.get("protocol").filter(|scheme| **scheme != "http") {
-        lines.push(format!(
-            "traefik.http.services.{name}.loadbalancer.server.scheme={scheme}"
-        ));
+        lines.push(format!("{server}.scheme={scheme}"));
     }
     if !middlewares.is_empty() {
         let names: Vec<String> = middlewares
@@ -107,11 +102,9 @@ fn modern_labels(name: &str, segment: &Segment<'_>) -> Vec<String> {
             names.join(",")
         ));
     }
-    lines.extend(
-        middlewares
-            .iter()
-            .map(|(kind, setting)| format!("traefik.http.middlewares.{name}-{kind}.{setting}")),
-    );
+    for (kind, setting) in &middlewares {
+        lines.push(format!("traefik.http.middlewares.{name}-{kind}.{setting}"));
+    }
     lines
 }
 

@@ -58,19 +58,15 @@ impl<'a> Options<'a> {
 
     /// A boolean option; false if absent.
     pub fn flag(&self, name: &str) -> Result<bool, String> {
-        let value = self.text(name).map(flag).transpose();
-        Ok(value
-            .map_err(|error| self.prefix_error(name, &error))?
-            .unwrap_or_default())
+        Ok(self.parse(name, flag)?.unwrap_or_default())
     }
 
     pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
-        let value = self.text(name).map(|text| {
+        self.parse(name, |text| {
             text.trim()
                 .parse()
                 .map_err(|_| format!("`{text}` is no valid number"))
-        });
-        value.transpose().map_err(|error| self.prefix_error(name, &error))
+        })
     }
 
     /// The comma-separated values of an option; empty if absent.
@@ -83,11 +79,17 @@ impl<'a> Options<'a> {
         self.list(name).into_iter().map(str::to_string).collect()
     }
 
+    /// As [`Options::list`], with each value parsed.
+    pub fn parse_list<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Vec<T>, String> {
+        self.list(name).into_iter().map(parse).collect()
+    }
+
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, String> {
-        self.text(name)
-            .map(duration)
-            .transpose()
-            .map_err(|error| self.prefix_error(name, &error))
+        self.parse(name, duration)
     }
 
     /// Returns all options nested under `name`, keyed by the rest of their names.
@@ -116,19 +118,16 @@ impl<'a> Options<'a> {
             .any(|(key, _)| is_inside(key))
     }
 
-    pub fn unread(&self) -> impl Iterator<Item = &'a str> {
+    pub fn unread(&self) -> Vec<&'a str> {
         let read = self.read.borrow();
-        let unread: Vec<&str> = self
-            .fields
-            .keys()
-            .map(String::as_str)
-            .filter(|key| !read.contains(*key))
-            .collect();
-        unread.into_iter()
+        let keys = self.fields.keys().map(String::as_str);
+        keys.filter(|key| !read.contains(*key)).collect()
     }
 
-    fn prefix_error(&self, name: &str, error: &str) -> String {
-        format!("`{}{name}`: {error}", self.prefix)
+    /// Parses an option if it is present. An error names the option.
+    fn parse<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
+        let value = self.text(name).map(parse).transpose();
+        value.map_err(|error| format!("`{}{name}`: {error}", self.prefix))
     }
 }
 
@@ -146,6 +145,11 @@ pub fn list(text: &str) -> Vec<&str> {
         .map(str::trim)
         .filter(|part| !part.is_empty())
         .collect()
+}
+
+pub fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.parse().ok().filter(|port| *port != 0);
+    port.ok_or_else(|| format!("`{text}` is no port"))
 }
 
 /// Reads a number of seconds such as `90`, or a Go duration such as `1m30s`.
@@ -182,7 +186,7 @@ mod tests {
         let options = Options::new(&fields, "a.");
         assert_eq!(options.nested("y"), [("k", "v")]);
         assert!(options.has("x") && options.has("y") && !options.has("k"));
-        assert_eq!(options.unread().collect::<Vec<_>>(), ["a.x", "a.yy"]);
+        assert_eq!(options.unread(), ["a.x", "a.yy"]);
         assert_eq!(options.number::<u8>("x"), Ok(Some(1)));
         assert_eq!(
             options.flag("yy").unwrap_err(),

@@ -11,7 +11,6 @@ use super::request_source::IpStrategy;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::rule::parse_network;
-use crate::core::settings::Settings;
 
 #[derive(Debug)]
 struct AllowList {
@@ -20,12 +19,8 @@ struct AllowList {
     status: StatusCode,
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    let networks: Vec<IpNet> = options
-        .list("sourcerange")
-        .into_iter()
-        .map(parse_network)
-        .collect::<Result<_, _>>()?;
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+    let networks = options.parse_list("sourcerange", parse_network)?;
     if networks.is_empty() {
         return Err("`sourcerange` is missing".to_string());
     }

@@ -15,7 +15,6 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, Request, header_name, header_value};
-use crate::core::settings::Settings;
 use hash::Hash;
 
 /// Max password length in bytes. Hashing a longer password would only waste time.
@@ -46,7 +45,7 @@ impl std::fmt::Debug for User {
     }
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let mut users = BTreeMap::new();
     for user in options.list("users") {
         let (name, hash) = user

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
+use crate::core::forwarding_headers::FORWARDED_PROTO;
 use crate::core::path;
 use crate::core::request::{
     self, HeaderEdit, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse, edited,
@@ -173,18 +174,17 @@ impl RequestContext<'_> {
         headers
     }
 
+    /// Returns a header as it arrived, but only if the request comes from a trusted proxy.
+    pub fn trusted_header(&self, name: &HeaderName) -> Option<&HeaderValue> {
+        let value = self.request.headers.get(name);
+        value.filter(|_| self.trusted.contains(self.request.client))
+    }
+
     /// Whether the client speaks HTTPS with the gateway, or with a trusted proxy in front.
     pub fn is_https(&self) -> bool {
-        const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-        let proto = self
-            .request
-            .headers
-            .get(PROTO)
-            .filter(|_| self.trusted.contains(self.request.client));
-        match proto
-            .map(|proto| proto.as_bytes().to_ascii_lowercase())
-            .as_deref()
-        {
+        let proto = self.trusted_header(&FORWARDED_PROTO);
+        let proto = proto.map(|proto| proto.as_bytes().to_ascii_lowercase());
+        match proto.as_deref() {
             Some(b"https" | b"wss") => true,
             Some(b"http" | b"ws") => false,
             _ => self.request.is_tls,

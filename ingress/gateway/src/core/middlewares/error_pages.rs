@@ -8,7 +8,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
 use crate::core::labels::{Options, lookup_key};
 use crate::core::request::ErrorPage;
-use crate::core::settings::Settings;
 
 #[derive(Clone, Debug)]
 struct ErrorPages {
@@ -18,21 +17,21 @@ struct ErrorPages {
     query: String,
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    let statuses = options.list("status").into_iter().map(|text| {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let range = first
-            .trim()
-            .parse()
-            .and_then(|first| Ok(first..=last.trim().parse()?));
-        range.map_err(|_: std::num::ParseIntError| format!("`{text}` is no status such as 404 or 500-599"))
-    });
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let query = options.text("query").unwrap_or_default();
     Ok(Arc::new(ErrorPages {
-        statuses: statuses.collect::<Result<_, _>>()?,
+        statuses: options.parse_list("status", status_range)?,
         service: lookup_key(options.required("service")?),
         query: format!("/{}", query.trim_start_matches('/')),
     }))
+}
+
+fn status_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.trim().parse(), last.trim().parse()) {
+        (Ok(first), Ok(last)) => Ok(first..=last),
+        _ => Err(format!("`{text}` is no status such as 404 or 500-599")),
+    }
 }
 
 impl Middleware for ErrorPages {

@@ -1,5 +1,5 @@
-//! The `forwardauth` middleware. It asks another service, such as Authelia or oauth2-proxy, whether a request
-//! may pass. It follows Traefik's `pkg/middlewares/auth/forward.go`.
+//! The `forwardauth` middleware. Another service, such as Authelia or oauth2-proxy, decides whether a request
+//! may pass. The behavior follows Traefik's `pkg/middlewares/auth/forward.go`.
 
 use std::sync::Arc;
 
@@ -8,10 +8,12 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
 use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
+use crate::core::forwarding_headers::FORWARDED_FOR;
 use crate::core::go_regex;
 use crate::core::labels::Options;
-use crate::core::request::{HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value};
-use crate::core::settings::Settings;
+use crate::core::request::{
+    HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value, list_values,
+};
 use crate::feed::Host;
 
 /// Headers that apply to only one connection or one body. They are neither sent to the authentication service
@@ -46,7 +48,7 @@ struct ForwardAuth {
     sign_in: Option<HeaderValue>,
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let text = options.required("address")?;
     let address: Uri = text
         .parse()
@@ -57,20 +59,13 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
     if options.flag("forwardbody")? {
         return Err("`forwardauth.forwardbody` is not supported".to_string());
     }
-    let names = |option| {
-        options
-            .list(option)
-            .into_iter()
-            .map(header_name)
-            .collect::<Result<Vec<_>, _>>()
-    };
     let sign_in = options.non_empty("authsigninurl");
     let response_pattern = options.non_empty("authresponseheadersregex");
     Ok(Arc::new(ForwardAuth {
         address,
         host: None,
-        request_headers: names("authrequestheaders")?,
-        response_headers: names("authresponseheaders")?,
+        request_headers: options.parse_list("authrequestheaders", header_name)?,
+        response_headers: options.parse_list("authresponseheaders", header_name)?,
         // Match case-insensitively. Patterns are written for Traefik's header names (`X-Auth-User`), but
         // names are in lower case here (`x-auth-user`).
         response_pattern: response_pattern
@@ -151,14 +146,7 @@ impl Middleware for ForwardAuth {
 impl ForwardAuth {
     fn subrequest(&self, context: &RequestContext<'_>) -> Subrequest {
         let all = context.headers();
-        let connection_options = all
-            .get_all(CONNECTION)
-            .iter()
-            .filter_map(|value| value.to_str().ok());
-        let connection_options: Vec<String> = connection_options
-            .flat_map(|value| value.split(','))
-            .map(|name| name.trim().to_lowercase())
-            .collect();
+        let connection_options: Vec<String> = list_values(&all, CONNECTION).map(str::to_lowercase).collect();
         let is_sent = |name: &HeaderName| {
             let is_hop = HOP_BY_HOP_HEADERS.contains(name)
                 || *name == HOST
@@ -177,7 +165,7 @@ impl ForwardAuth {
             .map(|(_, port)| port)
             .filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
         let forwarded = [
-            ("x-forwarded-for", self.forwarded_for(context)),
+            ("x-forwarded-for", forwarded_for(context)),
             ("x-forwarded-method", request.method.to_string()),
             (
                 "x-forwarded-proto",
@@ -210,20 +198,6 @@ impl ForwardAuth {
         }
     }
 
-    /// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
-    fn forwarded_for(&self, context: &RequestContext<'_>) -> String {
-        let client = context.request.client.to_canonical();
-        let previous_hops = context
-            .request
-            .headers
-            .get("x-forwarded-for")
-            .filter(|_| context.trusted.contains(client));
-        match previous_hops.and_then(|value| value.to_str().ok()) {
-            Some(previous_hops) => format!("{previous_hops}, {client}"),
-            None => client.to_string(),
-        }
-    }
-
     /// Copies the identity headers from the authentication service's response to the request, and removes any
     /// that the client sent itself.
     fn admit(&self, context: &mut RequestContext<'_>, response: &HeaderMap) {
@@ -239,13 +213,11 @@ impl ForwardAuth {
                     .any(|listed| listed.as_str().replace('_', "-") == name)
         };
         context.remove_client_headers(is_listed);
-        let added = response
-            .iter()
-            .filter(|(name, _)| is_listed(&name.as_str().replace('_', "-")));
-        context
-            .changes
-            .headers
-            .extend(added.map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone())));
+        for (name, value) in response {
+            if is_listed(&name.as_str().replace('_', "-")) {
+                context.edit(HeaderEdit::Add(name.clone(), value.clone()));
+            }
+        }
         if !self.cookies.is_empty() {
             context
                 .state
@@ -294,6 +266,18 @@ impl ForwardAuth {
             _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),
             _ => format!("{scheme}://{authority}{dir}/{location}"),
         }
+    }
+}
+
+/// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
+fn forwarded_for(context: &RequestContext<'_>) -> String {
+    let client = context.request.client.to_canonical();
+    match context
+        .trusted_header(&FORWARDED_FOR)
+        .and_then(|value| value.to_str().ok())
+    {
+        Some(previous_hops) => format!("{previous_hops}, {client}"),
+        None => client.to_string(),
     }
 }
 

@@ -12,7 +12,6 @@ use http::{HeaderValue, StatusCode};
 use super::context::{Flow, Middleware, RequestContext, ResponseContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, header_name, header_value};
-use crate::core::settings::Settings;
 use cors::Cors;
 
 #[derive(Debug)]
@@ -43,28 +42,28 @@ const VALUE_OPTIONS: [(&str, HeaderName); 6] = [
 
 /// The boolean options that set a header. Each entry has the option, another option that overrides the
 /// header's value, the header, and its default value.
-const FLAG_OPTIONS: [(&str, &str, HeaderName, &str); 3] = [
+const FLAG_OPTIONS: [(&str, Option<&str>, HeaderName, &str); 3] = [
     (
         "framedeny",
-        "customframeoptionsvalue",
+        Some("customframeoptionsvalue"),
         header::X_FRAME_OPTIONS,
         "DENY",
     ),
     (
         "contenttypenosniff",
-        "",
+        None,
         header::X_CONTENT_TYPE_OPTIONS,
         "nosniff",
     ),
     (
         "browserxssfilter",
-        "custombrowserxssvalue",
+        Some("custombrowserxssvalue"),
         header::X_XSS_PROTECTION,
         "1; mode=block",
     ),
 ];
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let is_development = options.flag("isdevelopment")?;
     let seconds = options
         .number::<u64>("stsseconds")?
@@ -103,22 +102,13 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
     let mut edits = Vec::new();
     for (option, name) in VALUE_OPTIONS {
-        edits.extend(
-            options
-                .non_empty(option)
-                .map(header_value)
-                .transpose()?
-                .map(|value| HeaderEdit::Set(name, value)),
-        );
+        if let Some(value) = options.non_empty(option) {
+            edits.push(HeaderEdit::Set(name, header_value(value)?));
+        }
     }
     for (option, other, name, value) in FLAG_OPTIONS {
         let is_on = options.flag(option)?;
-        let custom = if other.is_empty() {
-            None
-        } else {
-            options.non_empty(other)
-        };
-        match custom {
+        match other.and_then(|other| options.non_empty(other)) {
             Some(value) => edits.push(HeaderEdit::Set(name, header_value(value)?)),
             None if is_on => edits.push(HeaderEdit::Set(name, HeaderValue::from_static(value))),
             None => (),
@@ -156,15 +146,11 @@ impl Middleware for Headers {
     }
 
     fn response(&self, context: &mut ResponseContext<'_>) {
-        if let Some(value) = self
-            .hsts
-            .as_ref()
-            .filter(|_| context.state.is_tls || self.forces_hsts)
+        if let Some(value) = &self.hsts
+            && (context.state.is_tls || self.forces_hsts)
         {
-            context
-                .changes
-                .headers
-                .push(HeaderEdit::Set(header::STRICT_TRANSPORT_SECURITY, value.clone()));
+            let edit = HeaderEdit::Set(header::STRICT_TRANSPORT_SECURITY, value.clone());
+            context.changes.headers.push(edit);
         }
         context.changes.headers.extend_from_slice(&self.response);
         if let Some(cors) = &self.cors {

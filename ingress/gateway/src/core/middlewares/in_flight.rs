@@ -11,7 +11,6 @@ use super::context::{Flow, Middleware, RequestContext};
 use super::request_source::Source;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
-use crate::core::settings::Settings;
 
 #[derive(Debug)]
 struct InFlight {
@@ -31,7 +30,7 @@ struct Slot {
     counts: Arc<Counts>,
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(InFlight {
         amount: options
             .number("amount")?

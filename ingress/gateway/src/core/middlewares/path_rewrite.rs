@@ -9,7 +9,6 @@ use regex::Regex;
 use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::HeaderEdit;
-use crate::core::settings::Settings;
 use crate::core::{go_regex, path};
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
@@ -33,27 +32,24 @@ struct ReplacePathRegex {
     replacement: String,
 }
 
-pub fn add_prefix(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn add_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(AddPrefix(options.required("prefix")?.to_string())))
 }
 
-pub fn strip_prefix(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn strip_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(StripPrefix(options.strings("prefixes"))))
 }
 
-pub fn strip_prefix_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    let regexes = options
-        .list("regex")
-        .into_iter()
-        .map(|text| go_regex::compile(text, false));
-    Ok(Arc::new(StripPrefixRegex(regexes.collect::<Result<_, _>>()?)))
+pub fn strip_prefix_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+    let regexes = options.parse_list("regex", |text| go_regex::compile(text, false))?;
+    Ok(Arc::new(StripPrefixRegex(regexes)))
 }
 
-pub fn replace_path(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn replace_path(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(ReplacePath(options.required("path")?.to_string())))
 }
 
-pub fn replace_path_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn replace_path_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(ReplacePathRegex {
         regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),
@@ -69,41 +65,28 @@ impl Middleware for AddPrefix {
 
 impl Middleware for StripPrefix {
     fn request(&self, context: &mut RequestContext<'_>) -> Flow {
-        let path = context.path_and_query().path();
-        let found = self
-            .0
-            .iter()
-            .find_map(|prefix| Some((prefix, path::strip_prefix(path, prefix)?.to_string())));
-        match found {
-            Some((prefix, rest)) => strip(context, prefix, &rest),
-            None => Flow::Next,
-        }
+        strip(context, self.0.iter().map(String::as_str))
     }
 }
 
 impl Middleware for StripPrefixRegex {
     fn request(&self, context: &mut RequestContext<'_>) -> Flow {
-        let path = context.path_and_query().path();
-        let decoded = path::decode(path, |_| false);
-        let found = self.0.iter().find_map(|regex| {
-            let matched = regex
-                .find(&decoded)
-                .filter(|matched| matched.start() == 0 && !matched.is_empty())?;
-            Some((
-                matched.as_str().to_string(),
-                path::strip_prefix(path, matched.as_str())?.to_string(),
-            ))
-        });
-        match found {
-            Some((prefix, rest)) => strip(context, &prefix, &rest),
-            None => Flow::Next,
-        }
+        let decoded = path::decode(context.path_and_query().path(), |_| false).into_owned();
+        let matches = self.0.iter().filter_map(|regex| regex.find(&decoded));
+        let prefixes = matches.filter(|matched| matched.start() == 0 && !matched.is_empty());
+        strip(context, prefixes.map(|matched| matched.as_str()))
     }
 }
 
-fn strip(context: &mut RequestContext<'_>, prefix: &str, rest: &str) -> Flow {
+/// Strips the first of `prefixes` that the path starts with.
+fn strip<'a>(context: &mut RequestContext<'_>, mut prefixes: impl Iterator<Item = &'a str>) -> Flow {
+    let path = context.path_and_query().path();
+    let found = prefixes.find_map(|prefix| Some((prefix, path::strip_prefix(path, prefix)?.to_string())));
+    let Some((prefix, rest)) = found else {
+        return Flow::Next;
+    };
     add_header(context, FORWARDED_PREFIX, prefix);
-    context.set_checked_path(rest)
+    context.set_checked_path(&rest)
 }
 
 impl Middleware for ReplacePath {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
-use crate::core::settings::Settings;
 
 #[derive(Debug)]
 enum ProxyOption {
@@ -23,7 +22,7 @@ enum ProxyOption {
 
 /// Builds the `compress` middleware. As in Traefik, `compress=false` turns compression off, whatever the
 /// other options say.
-pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn compress(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let is_off = options
         .bare_value()
         .is_some_and(|value| !value.eq_ignore_ascii_case("true"));
@@ -36,11 +35,11 @@ pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewar
 
 /// Builds a no-op for `contenttype` and `circuitbreaker`. Traefik acts on them, but this gateway does not
 /// need to.
-pub fn noop(_: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    Ok(Arc::new(ProxyOption::Noop))
+pub fn noop() -> Arc<dyn Middleware> {
+    Arc::new(ProxyOption::Noop)
 }
 
-pub fn buffering(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn buffering(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     // 0 means no limit, as in Traefik.
     let limit = |name| {
         let limit = options.number(name)?;
@@ -52,7 +51,7 @@ pub fn buffering(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewa
     }))
 }
 
-pub fn retry(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn retry(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     // Traefik's `attempts` includes the first attempt.
     let attempts = options
         .number::<u32>("attempts")?
@@ -71,14 +70,11 @@ impl Middleware for ProxyOption {
         let changes = &mut *context.changes;
         match self {
             ProxyOption::Compress => changes.compress = true,
-            ProxyOption::Limit {
-                request,
-                response: max_response,
-            } => {
+            ProxyOption::Limit { request, response } => {
                 changes.max_body = stricter(changes.max_body, *request);
-                changes.max_response_body = stricter(changes.max_response_body, *max_response);
+                changes.max_response_body = stricter(changes.max_response_body, *response);
             }
-            ProxyOption::Retry(attempts) => changes.attempts = changes.attempts.max(*attempts),
+            ProxyOption::Retry(retries) => changes.retries = changes.retries.max(*retries),
             ProxyOption::Noop => (),
         }
         Flow::Next

@@ -15,7 +15,6 @@ use super::context::{Flow, Middleware, RequestContext, Uptime};
 use super::request_source::{IpStrategy, Source};
 use crate::core::labels::Options;
 use crate::core::request::Reply;
-use crate::core::settings::Settings;
 
 /// The number of maps over which the token buckets are spread, so that requests of different sources seldom
 /// wait for the same lock.
@@ -44,7 +43,7 @@ struct Bucket {
     updated_at: Uptime,
 }
 
-pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let average = options.number::<u32>("average")?.unwrap_or_default();
     let period = options
         .duration("period")?
@@ -89,7 +88,7 @@ impl RateLimit {
             tokens: self.burst,
             updated_at: now,
         };
-        let mut bucket = buckets.get(&key).copied().unwrap_or(full);
+        let bucket = buckets.get(&key).copied().unwrap_or(full);
         let level = self.tokens_at(&bucket, now) - 1.0;
         let wait = -level / self.rate;
         if wait > self.tolerance {
@@ -110,7 +109,7 @@ impl RateLimit {
                 buckets.retain(|_, bucket| self.tokens_at(bucket, now) < middle);
             }
         }
-        bucket = Bucket {
+        let bucket = Bucket {
             tokens: level,
             updated_at: now,
         };

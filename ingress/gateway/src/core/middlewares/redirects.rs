@@ -10,8 +10,7 @@ use regex::Regex;
 use super::context::{Flow, Middleware, RequestContext};
 use crate::core::go_regex;
 use crate::core::labels::Options;
-use crate::core::request::Reply;
-use crate::core::settings::Settings;
+use crate::core::request::{Reply, split_port};
 
 #[derive(Debug)]
 struct RedirectScheme {
@@ -31,10 +30,10 @@ struct RedirectRegex {
     is_permanent: bool,
 }
 
-pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn scheme(options: &Options<'_>, https_port: u16) -> Result<Arc<dyn Middleware>, String> {
     let scheme = options.required("scheme")?.to_lowercase();
     let explicit_port = options.non_empty("port");
-    let https = settings.https_port.to_string();
+    let https = https_port.to_string();
     let port = explicit_port.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("`{port}` is no port"));
@@ -55,7 +54,7 @@ pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Midd
     }))
 }
 
-pub fn regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+pub fn regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(RedirectRegex {
         regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),
@@ -67,11 +66,7 @@ impl Middleware for RedirectScheme {
     fn request(&self, context: &mut RequestContext<'_>) -> Flow {
         let current = if context.is_https() { "https" } else { "http" };
         let authority = context.request.authority();
-        let port = authority
-            .rfind(':')
-            .filter(|at| !authority[*at..].contains(']'))
-            .map_or("", |at| &authority[at..]);
-        let host = &authority[..authority.len() - port.len()];
+        let (host, port) = split_port(&authority);
         let is_default_port = matches!((current, port), ("http", ":80") | ("https", ":443"));
         let port = if is_default_port { "" } else { port };
         // Unlike Traefik, ignore the port unless the label names one. Over HTTP/2 the client's port may be

@@ -94,16 +94,11 @@ impl Registry {
                 hosts,
                 target: &|name| target(name, owner),
             });
-            let error = entry
-                .built
-                .as_ref()
-                .err()
-                .map(|text| (Severity::Error, text.clone()));
-            let found = error.or(warning.map(|text| (Severity::Warning, text)));
-            problems.extend(found.map(|(severity, text)| Problem {
-                service: entry.service.clone(),
-                ..Problem::new(severity, &spec.label, text)
-            }));
+            let problem = match &entry.built {
+                Err(error) => Some(Problem::new(Severity::Error, &spec.label, error)),
+                Ok(_) => warning.map(|text| Problem::new(Severity::Warning, &spec.label, text)),
+            };
+            problems.extend(problem.map(|problem| problem.for_service(owner.service)));
             registry
                 .positions
                 .insert((entry.service.clone(), name), registry.entries.len());

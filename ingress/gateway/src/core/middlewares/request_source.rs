@@ -2,7 +2,7 @@
 //! (`sourcecriterion`). This follows Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
 //!
 //! `X-Forwarded-For` is used only if the connection comes from a proxy in the setting
-//! `skep.gateway.trusted-ips`. Anybody else could write any address into that header.
+//! `skep.gateway.trusted-ips`. Any other client could write any address into that header.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ use http::HeaderName;
 use ipnet::IpNet;
 
 use super::context::RequestContext;
+use crate::core::forwarding_headers::forwarded_hops;
 use crate::core::labels::{Options, flag};
 use crate::core::request::header_name;
 use crate::core::rule::parse_network;
@@ -103,37 +104,15 @@ impl IpStrategy {
     /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is
     /// missing there or the peer is not trusted.
     pub fn address(&self, context: &RequestContext<'_>) -> Option<IpAddr> {
-        const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
         let peer = context.request.client;
         let address = match &self.selector {
             AddressSelector::Peer => peer,
             _ if !context.trusted.contains(peer) => return None,
-            selector => {
-                let values = context.request.headers.get_all(FORWARDED_FOR).iter();
-                // Do not skip header lines with invalid bytes. The proxy appends the real address to the
-                // client's last line. If that line were skipped, the client could spoof its address in an
-                // earlier line.
-                let lines: Vec<_> = values
-                    .map(|value| String::from_utf8_lossy(value.as_bytes()))
-                    .collect();
-                let texts: Vec<&str> = lines.iter().flat_map(|line| line.split(',')).collect();
-                let mut addresses = texts.iter().rev().map(|text| {
-                    text.trim()
-                        .parse::<IpAddr>()
-                        .ok()
-                        .map(|address| address.to_canonical())
-                });
-                match selector {
-                    AddressSelector::Depth(depth) => addresses.nth(depth - 1)??,
-                    AddressSelector::Excluding(networks) => {
-                        let is_inside =
-                            |address: &IpAddr| networks.iter().any(|network| network.contains(address));
-                        // An entry that is not an address ends the search.
-                        addresses
-                            .find(|address| address.as_ref().is_none_or(|address| !is_inside(address)))??
-                    }
-                    AddressSelector::Peer => peer,
-                }
+            AddressSelector::Depth(depth) => forwarded_hops(context.request.headers).nth(depth - 1)??,
+            AddressSelector::Excluding(networks) => {
+                let is_excluded = |address: IpAddr| networks.iter().any(|network| network.contains(&address));
+                // An entry that is not an address ends the search.
+                forwarded_hops(context.request.headers).find(|hop| !hop.is_some_and(is_excluded))??
             }
         };
         Some(self.grouped(address.to_canonical()))

@@ -369,7 +369,7 @@ fn middlewares_set_proxy_options() {
         &mut chain(&["a", "b", "c", "d", "f"], &lines, &[]).unwrap().start(),
         &get("http://a/x"),
     );
-    assert_eq!((changes.compress, changes.attempts), (true, 2));
+    assert_eq!((changes.compress, changes.retries), (true, 2));
     assert_eq!(
         (changes.max_body, changes.max_response_body),
         (Some(50), Some(70))

@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 
-use super::frames::FrameRewriter;
+use super::http2_frames::FrameRewriter;
 use super::*;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

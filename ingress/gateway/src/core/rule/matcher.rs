@@ -91,7 +91,7 @@ impl Matcher {
         match (call.name, &values[..]) {
             ("Host", [name]) => host(name),
             ("HostRegexp", [text]) if text.is_ascii() => {
-                Ok(Matcher::HostRegexp(go_regex::compile(text, false)?))
+                go_regex::compile(text, false).map(Matcher::HostRegexp)
             }
             ("HostRegexp", [_]) => Err(format!("`{call}` needs names as browsers send them: xn--...")),
             ("Path" | "PathPrefix", [text]) if !text.starts_with('/') => {

@@ -58,6 +58,15 @@ pub fn parse(text: &str) -> Result<Expression, String> {
     }
 }
 
+/// Combines `parts` with [`Expression::And`] or [`Expression::Or`]. A single part is returned unchanged.
+pub fn join(mut parts: Vec<Expression>, combine: fn(Vec<Expression>) -> Expression) -> Expression {
+    if parts.len() == 1 {
+        parts.remove(0)
+    } else {
+        combine(parts)
+    }
+}
+
 struct Parser<'a> {
     text: &'a str,
     /// The position in `text`, in bytes.
@@ -78,18 +87,13 @@ impl<'a> Parser<'a> {
         &mut self,
         operator: &str,
         part: fn(&mut Self) -> Result<Expression, String>,
-        join: fn(Vec<Expression>) -> Expression,
+        combine: fn(Vec<Expression>) -> Expression,
     ) -> Result<Expression, String> {
-        let first = part(self)?;
-        let mut parts = vec![first];
+        let mut parts = vec![part(self)?];
         while self.take(operator) {
             parts.push(part(self)?);
         }
-        Ok(if parts.len() == 1 {
-            parts.remove(0)
-        } else {
-            join(parts)
-        })
+        Ok(join(parts, combine))
     }
 
     fn unary(&mut self) -> Result<Expression, String> {
@@ -291,18 +295,12 @@ impl Display for Call {
             if index > 0 {
                 f.write_str(", ")?;
             }
-            if !value.contains('`') {
+            if value.contains('`') {
+                let escaped = value.replace('\\', r"\\").replace('"', "\\\"");
+                write!(f, "\"{escaped}\"")?;
+            } else {
                 write!(f, "`{value}`")?;
-                continue;
             }
-            f.write_char('"')?;
-            for character in value.chars() {
-                match character {
-                    '\\' | '"' => write!(f, "\\{character}")?,
-                    character => f.write_char(character)?,
-                }
-            }
-            f.write_char('"')?;
         }
         f.write_char(')')
     }

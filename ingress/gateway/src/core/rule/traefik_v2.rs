@@ -2,7 +2,7 @@
 //! ``Query(`key=value`)``, and `{name:regexp}` (from gorilla/mux). Traefik's `pkg/muxer/http/matcher_v2.go`
 //! defines what these forms mean.
 
-use super::syntax::{Call, Expression};
+use super::syntax::{Call, Expression, join};
 
 /// The rule syntax that the label `ruleSyntax` selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,16 +41,8 @@ fn translate(original: &Call, syntax: Syntax) -> Expression {
         // A matcher without values is invalid in both versions.
         (_, []) => Expression::Call(original.clone()),
         ("Host" | "HostHeader", _) => any(&|value| host(value, "Host")),
-        ("HostRegexp", _) => any(&|value| {
-            host(
-                value,
-                if syntax == Syntax::V2 {
-                    "Host"
-                } else {
-                    "HostRegexp"
-                },
-            )
-        }),
+        ("HostRegexp", _) if syntax == Syntax::V2 => any(&|value| host(value, "Host")),
+        ("HostRegexp", _) => any(&|value| host(value, "HostRegexp")),
         ("Path", _) => any(&|value| match pattern(value, SEGMENT) {
             Some(pattern) => call("PathRegexp", &[&format!("^{pattern}$")]),
             None => call("Path", &[value]),
@@ -95,14 +87,6 @@ fn query((key, value): (&str, &str)) -> Expression {
 fn call(name: &'static str, values: &[&str]) -> Expression {
     let values = values.iter().map(ToString::to_string).collect();
     Expression::Call(Call { name, values })
-}
-
-fn join(mut parts: Vec<Expression>, join: fn(Vec<Expression>) -> Expression) -> Expression {
-    if parts.len() == 1 {
-        parts.remove(0)
-    } else {
-        join(parts)
-    }
 }
 
 /// The regular expression for a value such as `{sub:[a-z]+}.example.com`. `None` if the value has no part in

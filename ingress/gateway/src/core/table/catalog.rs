@@ -87,7 +87,7 @@ impl Catalog {
     }
 
     /// Returns the reason why the entire service is not served, if any. The reason is empty if the service
-    /// asks for no route.
+    /// defines no route.
     pub fn exclusion_reason(&self, routed: &RoutedService<'_>) -> Option<String> {
         let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
         match routed.config.exposure {
@@ -115,10 +115,8 @@ impl Catalog {
         if routed.config.exposure == Exposure::Implied && self.settings.is_strict {
             let text = "is missing, and the gateway is strict. 'skep gateway on --strict=false' serves all services whose labels name a router";
             let problem = Problem::new(Severity::Error, "traefik.enable", text);
-            self.problems.push(Problem {
-                service: routed.service.name.clone(),
-                ..problem.with_suggestions(["traefik.enable=true".to_string()])
-            });
+            let problem = problem.with_suggestions(["traefik.enable=true".to_string()]);
+            self.problems.push(problem.for_service(&routed.service.name));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Finds routes by host, so that a lookup among 5,000 routers is as fast as among ten.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::merge::RouterDefinition;
@@ -66,6 +67,27 @@ impl Route {
             order: 0,
         }
     }
+
+    /// Returns the only hosts that the route can match, or `None` if it may match any host.
+    fn hosts(&self) -> Option<&BTreeSet<HostKey>> {
+        self.spec.rule.as_ref().ok()?.hosts()
+    }
+}
+
+impl HostIndex {
+    fn add(&mut self, route: &Route) {
+        let Some(keys) = route.hosts() else {
+            self.any_host.push(route.order);
+            return;
+        };
+        for key in keys {
+            let (map, name) = match key {
+                HostKey::Exact(name) => (&mut self.exact, name),
+                HostKey::Wildcard(name) => (&mut self.wildcard, name),
+            };
+            map.entry(name.clone()).or_default().push(route.order);
+        }
+    }
 }
 
 impl Index {
@@ -74,15 +96,14 @@ impl Index {
     /// before all other rules. Remaining ties are broken by name, so that all nodes have the same order.
     pub fn new(mut routes: Vec<Route>) -> Index {
         routes.sort_by_cached_key(|route| {
-            let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());
-            let width = match keys {
+            let width = match route.hosts() {
                 Some(keys) if keys.iter().all(|key| matches!(key, HostKey::Exact(_))) => 0,
                 Some(_) => 1,
                 None => 2,
             };
             let target = &route.router.target;
             (
-                -i128::from(route.spec.priority),
+                Reverse(route.spec.priority),
                 !route.is_guarded,
                 width,
                 route.router.name.clone(),
@@ -93,23 +114,11 @@ impl Index {
         for (order, route) in (0..).zip(&mut routes) {
             route.order = order;
             index.has_https_only_guard |= route.is_guarded && !route.on_http;
-            let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());
-            let hosts = [
-                (route.on_http, &mut index.http),
-                (route.on_https, &mut index.https),
-            ];
-            for (_, hosts) in hosts.into_iter().filter(|(is_enabled, _)| *is_enabled) {
-                let Some(keys) = keys else {
-                    hosts.any_host.push(order);
-                    continue;
-                };
-                for key in keys {
-                    let (map, name) = match key {
-                        HostKey::Exact(name) => (&mut hosts.exact, name),
-                        HostKey::Wildcard(name) => (&mut hosts.wildcard, name),
-                    };
-                    map.entry(name.clone()).or_default().push(order);
-                }
+            if route.on_http {
+                index.http.add(route);
+            }
+            if route.on_https {
+                index.https.add(route);
             }
         }
         Index { routes, ..index }
@@ -134,11 +143,8 @@ impl Index {
             } else {
                 MatchMode::Open
             };
-            if route
-                .spec
-                .rule
-                .as_ref()
-                .is_ok_and(|rule| rule.matches(subject, mode))
+            if let Ok(rule) = &route.spec.rule
+                && rule.matches(subject, mode)
             {
                 return Some(route);
             }

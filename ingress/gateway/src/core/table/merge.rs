@@ -88,14 +88,12 @@ impl<'a> Targets<'a> {
                 if let Some(same) = previous(&key).filter(|previous| *previous == merged.target) {
                     merged.target = same;
                 }
-                (
-                    stack,
-                    Group {
-                        key,
-                        definitions,
-                        merged,
-                    },
-                )
+                let group = Group {
+                    key,
+                    definitions,
+                    merged,
+                };
+                (stack, group)
             });
             let groups: BTreeMap<_, _> = groups.collect();
             (name, groups)
@@ -219,15 +217,12 @@ fn backends(routed: RoutedService<'_>) -> Vec<Backend> {
     if !service.error.is_empty() {
         return Vec::new();
     }
-    match service
-        .vip
-        .filter(|_| routed.config.by_vip && !service.tasks.is_empty())
-    {
-        Some(address) => vec![Backend {
+    match service.vip {
+        Some(address) if routed.config.by_vip && !service.tasks.is_empty() => vec![Backend {
             task_id: service.id.clone(),
             address,
         }],
-        None => service.tasks.clone(),
+        _ => service.tasks.clone(),
     }
 }
 

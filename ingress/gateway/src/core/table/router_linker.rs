@@ -2,16 +2,15 @@
 //! with 503, or is dropped.
 //!
 //! A router that Traefik would drop is dropped here too, for example when two services define one name
-//! differently. Other routers then get its requests. But a router with access control stays and responds with 503.
-//! Otherwise, a mistake in its labels would expose the service.
+//! differently. Other routers then get its requests. But a router with access control stays and responds with
+//! 503. Otherwise, a mistake in its labels would expose the service.
 
 use std::sync::Arc;
 
 use super::merge::{MergedTarget, RouterDefinition, Targets};
 use super::router::{Router, Target};
-use crate::core::labels::{RouterSpec, Scheme, ServiceRef};
+use crate::core::labels::{Scheme, ServiceRef};
 use crate::core::middleware_chain::Chain;
-use crate::core::middlewares::context::Middleware;
 use crate::core::middlewares::registry::Owner;
 use crate::core::middlewares::resolve::Resolver;
 use crate::core::request_counters::Meters;
@@ -49,7 +48,10 @@ impl<'a> Linker<'a> {
             );
             return (None, State::NotServed(text));
         }
-        let middlewares = self.middlewares(spec, owners);
+        let middlewares = match &spec.refused {
+            Some(reason) => Err(reason.clone()),
+            None => self.resolver.resolve(&spec.middlewares, owners),
+        };
         let guards = middlewares.as_ref().map_or(true, |all| {
             all.iter().any(|middleware| middleware.restricts_access())
         });
@@ -89,21 +91,6 @@ impl<'a> Linker<'a> {
             closed: closed.clone(),
         };
         (Some(router), closed.map_or(State::Serves, State::Closed))
-    }
-
-    /// Resolves the router's middlewares.
-    ///
-    /// # Errors
-    /// Returns the reason why the router must respond with 503.
-    fn middlewares(
-        &mut self,
-        spec: &RouterSpec,
-        owners: &[Owner<'a>],
-    ) -> Result<Vec<Arc<dyn Middleware>>, String> {
-        if let Some(reason) = &spec.refused {
-            return Err(reason.clone());
-        }
-        self.resolver.resolve(&spec.middlewares, owners)
     }
 
     fn target(&self, service_ref: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {

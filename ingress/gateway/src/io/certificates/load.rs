@@ -56,11 +56,11 @@ pub fn certificate(pem: &str) -> Result<LoadedCertificate, Error> {
     if names.is_empty() {
         return Err(Error::NoDnsNames);
     }
-    let ends = parsed.validity().not_after.timestamp();
+    let not_after = parsed.validity().not_after.timestamp();
     let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
     Ok(LoadedCertificate {
         names,
-        not_after: ends,
+        not_after,
         key,
     })
 }

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::yield_now;
 
-use crate::core::request_target::frames::FrameStats;
+use crate::core::request_target::http2_frames::FrameStats;
 
 /// The memory for one parsed request, excluding its headers, in bytes.
 const REQUEST_COST: usize = 4096;
@@ -78,7 +78,7 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::core::request_target::frames::FrameRewriter;
+    use crate::core::request_target::http2_frames::FrameRewriter;
 
     #[tokio::test]
     async fn frame_flood_without_requests_is_throttled() {

@@ -82,8 +82,8 @@ impl Connection {
                 .deadline
                 .min(Instant::now() + self.state.permit.timeouts().head);
         }
-        if let Some(end) =
-            memchr::memmem::find(&read[padding..], b"\r\n\r\n").map(|blank| padding + blank + 4)
+        let blank_line = memchr::memmem::find(&read[padding..], b"\r\n\r\n");
+        if let Some(end) = blank_line.map(|at| padding + at + 4)
             && end < read.len()
         {
             self.read_ahead.splice(..0, read[end..].iter().copied());

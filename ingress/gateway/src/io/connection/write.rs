@@ -42,15 +42,12 @@ impl Connection {
             Some(Socket::Tls(stream)) => Pin::new(stream).poll_write_vectored(context, slices),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
-        match written {
-            Poll::Ready(Ok(written)) => {
-                self.blocked = None;
-                self.stall.record_progress(written);
-                Poll::Ready(Ok(written))
-            }
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Pending => self.poll_stall(context).map(Err),
-        }
+        let Poll::Ready(written) = written? else {
+            return self.poll_stall(context).map(Err);
+        };
+        self.blocked = None;
+        self.stall.record_progress(written);
+        Poll::Ready(Ok(written))
     }
 
     /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would

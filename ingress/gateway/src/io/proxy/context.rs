@@ -115,7 +115,10 @@ impl ProxyContext {
         if let Some(upload) = &self.upload {
             upload.end();
         }
-        if let Some(connection) = self.connection.as_ref().filter(|_| self.permit.is_none()) {
+        // Only HTTP/2 requests have a permit. They do not change the phase of their connection.
+        if let Some(connection) = &self.connection
+            && self.permit.is_none()
+        {
             connection.set_phase(phase);
         }
     }
@@ -125,12 +128,8 @@ impl ProxyContext {
     pub fn new_cookie(&self) -> Option<String> {
         let (active, _) = self.upstream.as_ref().filter(|(active, _)| active.needs_cookie)?;
         let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
-        Some(format!(
-            "{}={}{}",
-            sticky.name,
-            active.cookie(),
-            sticky.attributes
-        ))
+        let cookie = &active.task.cookie;
+        Some(format!("{}={cookie}{}", sticky.name, sticky.attributes))
     }
 
     /// Adds the request to its router's counters.
@@ -185,7 +184,9 @@ impl Drop for ProxyContext {
         if let Some(tracker) = &self.tracker {
             tracker.account.set_forwarded_for(None);
         }
-        if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
+        if let Some(router) = &self.router
+            && !self.is_counted
+        {
             let is_evicted = self
                 .tracker
                 .as_ref()

@@ -1,12 +1,10 @@
 //! Sends responses that do not come from a task: replies of middlewares, the gateway's own errors, and custom
 //! error pages (`errors`).
 
-use bytes::Bytes;
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING,
-    USER_AGENT,
+    ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT,
 };
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http::{HeaderMap, Method, StatusCode, Uri};
 use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::Session;
@@ -24,12 +22,7 @@ pub fn plain(status: StatusCode) -> Reply {
         StatusCode::SERVICE_UNAVAILABLE => "no available server",
         _ => status.canonical_reason().unwrap_or_default(),
     };
-    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
-    Reply {
-        status,
-        headers: vec![(CONTENT_TYPE, kind)],
-        body: Bytes::from(format!("{text}\n")),
-    }
+    Reply::with_text(status, format!("{text}\n"))
 }
 
 /// Sends a reply to the client.

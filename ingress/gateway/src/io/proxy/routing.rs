@@ -68,15 +68,14 @@ impl Gateway {
                 Phase::Body
             });
         }
-        let framing_error = framing::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
-        let framing_error =
-            framing_error.map_or_else(|| framing::normalize(downstream.req_header_mut()), Err);
-        if framing_error.is_err() {
+        let rejection = framing::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
+        if rejection.is_some() || framing::normalize(downstream.req_header_mut()).is_err() {
             // Close the connection, because it is unclear where the next request begins.
             downstream.set_keepalive(None);
             return Err(plain(StatusCode::BAD_REQUEST));
         }
-        let trusted = &self.state.load().trusted;
+        let state = self.state.load();
+        let trusted = &state.table.settings().trusted;
         let is_trusted = trusted.contains(connection.peer);
         let head = downstream.req_header_mut();
         forwarding_headers::edit_headers(head, |headers| {
@@ -136,8 +135,8 @@ impl Gateway {
                 }
             }
             RouteDecision::RedirectToHttps(uri) => {
-                let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
-                let mut reply = plain(match is_plain {
+                let is_get_or_head = matches!(*request.method, Method::GET | Method::HEAD);
+                let mut reply = plain(match is_get_or_head {
                     // A port other than 443 is only used for testing, so browsers must not cache the
                     // redirect.
                     _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
@@ -177,17 +176,13 @@ impl Gateway {
             }
         };
         let size = framing::content_length(&head.headers);
-        let is_large = ctx
-            .changes
-            .max_body
-            .zip(size)
-            .is_some_and(|(max, size)| size > max);
-        let has_task = !router.target.backends.is_empty();
         ctx.run = Some(run);
-        match (has_task, is_large) {
-            (false, _) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
-            (true, true) => Err(plain(StatusCode::PAYLOAD_TOO_LARGE)),
-            (true, false) => Ok(()),
+        if router.target.backends.is_empty() {
+            return Err(plain(StatusCode::SERVICE_UNAVAILABLE));
+        }
+        match (size, ctx.changes.max_body) {
+            (Some(size), Some(max)) if size > max => Err(plain(StatusCode::PAYLOAD_TOO_LARGE)),
+            _ => Ok(()),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read responses. See
 //! <https://fetch.spec.whatwg.org/#http-cors-protocol>.
 
-use http::header::{self, HeaderName, ORIGIN, VARY};
+use http::header::{self, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
@@ -25,13 +25,12 @@ pub struct Cors {
 impl Cors {
     /// Parses the CORS options. Returns `None` if the middleware has none.
     pub fn read(options: &Options<'_>) -> Result<Option<Cors>, String> {
-        let patterns = options.list("accesscontrolalloworiginlistregex").into_iter();
         let exposed = options.strings("accesscontrolexposeheaders");
         let cors = Cors {
             origins: options.strings("accesscontrolalloworiginlist"),
-            origin_patterns: patterns
-                .map(|text| go_regex::compile(text, false))
-                .collect::<Result<_, _>>()?,
+            origin_patterns: options.parse_list("accesscontrolalloworiginlistregex", |text| {
+                go_regex::compile(text, false)
+            })?,
             has_credentials: options.flag("accesscontrolallowcredentials")?,
             methods: options.strings("accesscontrolallowmethods"),
             headers: options.strings("accesscontrolallowheaders"),
@@ -64,26 +63,22 @@ impl Cors {
         if context.request.method != Method::OPTIONS {
             return None;
         }
-        let mut reply = Reply::with_text(StatusCode::OK, "");
-        let mut add = |name: HeaderName, value: Option<HeaderValue>| {
-            reply.headers.extend(value.map(|value| (name, value)))
-        };
-        add(
-            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
-            self.has_credentials.then(|| HeaderValue::from_static("true")),
-        );
         let requested = context.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
-        add(
-            header::ACCESS_CONTROL_ALLOW_HEADERS,
-            self.allowed(&self.headers, requested),
-        );
-        add(
-            header::ACCESS_CONTROL_ALLOW_METHODS,
-            self.allowed(&self.methods, Some(method)),
-        );
-        add(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.allowed_origin(origin));
-        add(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
-        add(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed());
+        let allowed_headers = self.allowed(&self.headers, requested);
+        let allowed_methods = self.allowed(&self.methods, Some(method));
+        let values = [
+            (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, self.credentials()),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, allowed_headers),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, allowed_methods),
+            (header::ACCESS_CONTROL_ALLOW_ORIGIN, self.allowed_origin(origin)),
+            (header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone()),
+            (header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed()),
+        ];
+        let mut reply = Reply::with_text(StatusCode::OK, "");
+        let headers = values
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)));
+        reply.headers.extend(headers);
         Some(reply)
     }
 
@@ -93,11 +88,10 @@ impl Cors {
             .origin
             .as_ref()
             .and_then(|origin| self.allowed_origin(origin));
-        let credentials = self.has_credentials.then(|| HeaderValue::from_static("true"));
         let vary = if self.adds_vary { vary(context) } else { None };
         let values = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin),
-            (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, credentials),
+            (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, self.credentials()),
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed()),
             (VARY, vary),
         ];
@@ -105,6 +99,10 @@ impl Cors {
             .into_iter()
             .filter_map(|(name, value)| Some(HeaderEdit::Set(name, value?)));
         context.changes.headers.extend(edits);
+    }
+
+    fn credentials(&self) -> Option<HeaderValue> {
+        self.has_credentials.then(|| HeaderValue::from_static("true"))
     }
 
     /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the

@@ -1,0 +1,168 @@
+//! Formats the output of `skep migrate plan`. It lists what will be migrated or changed, which stacks belong
+//! together, and where data is stored.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::placement_labels::is_local_volume;
+use skep_orchestrator::state::{ClusterState, node_name};
+
+use super::loss_notes::lines;
+use super::service_groups::{Group, groups};
+use super::service_requirements::{host_data, is_global};
+use super::swarmkit::OldSwarm;
+use super::translate::Translation;
+
+/// The differences that apply to every migration.
+const GENERAL_DIFFERENCES: [&str; 3] = [
+    "every task starts in a new container, and tasks and services get new addresses in the same subnets",
+    "certificates and join tokens are new",
+    "all other differences: /usr/share/doc/skep/docs/reference/differences-from-swarm.md",
+];
+
+pub fn render(old: &OldSwarm, translated: &Translation) -> String {
+    let state = &translated.backup.state;
+    let notes = &translated.notes;
+    let newest = jiff::Timestamp::from_second(old.last_changed_at / 1_000_000_000).unwrap_or_default();
+    let differences = notes
+        .differences
+        .iter()
+        .cloned()
+        .chain(GENERAL_DIFFERENCES.map(String::from));
+    let sections = [
+        ("Nodes", nodes(old, &translated.backup.node_id)),
+        (
+            "Stacks and services; those in one line share networks",
+            groups(state).iter().map(Group::to_string).collect(),
+        ),
+        ("Data, which stays on its host", data(old, state)),
+        ("Published ports", ports(state)),
+        ("What differs", differences.collect()),
+        (
+            "Rules in DOCKER-USER, and the allow lists that replace them",
+            translated.firewall.lines(),
+        ),
+        (
+            "UNRESOLVED: the migration does not start without --allow",
+            translated.firewall.unresolved.clone(),
+        ),
+        ("UNCERTAIN", lines(&notes.uncertainties)),
+        ("LEFT BEHIND", lines(&notes.left_behind)),
+    ];
+    let mut text = format!(
+        "The swarm {}, as of its last change at {newest}.\nWhat moves: {}.",
+        old.cluster.id,
+        counts(state)
+    );
+    for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        text += &format!("\n\n{heading}:\n  {}", lines.join("\n  "));
+    }
+    text
+}
+
+fn counts(state: &ClusterState) -> String {
+    let specs = state
+        .services
+        .values()
+        .map(|service| &service.spec.task.container);
+    let logins = specs.filter(|spec| spec.registry_auth.is_some()).count();
+    let all = [
+        (state.services.len(), "service"),
+        (state.networks.len(), "network"),
+        (state.secrets.len(), "secret"),
+        (state.configs.len(), "config"),
+        (logins, "registry login"),
+    ];
+    let all = all.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    all.join(", ")
+}
+
+fn nodes(old: &OldSwarm, local_id: &str) -> Vec<String> {
+    let line = |node: &Node| {
+        let mut details = vec![
+            node.spec.role().as_str().to_string(),
+            node.spec.availability().as_str().to_string(),
+        ];
+        details.extend((node.state() == NodeState::Down).then(|| "down".to_string()));
+        details.extend(
+            node.spec
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        );
+        let suffix = if node.id == local_id { " (this host)" } else { "" };
+        format!("{}{suffix}: {}", node_name(node), details.join(", "))
+    };
+    let mut lines: Vec<String> = old.nodes.iter().map(line).collect();
+    lines.sort();
+    if !old.nodes.iter().any(|node| node.id == local_id) {
+        lines.push("this host is none of them, and would be a new manager".to_string());
+    }
+    lines
+}
+
+/// Returns one line for each service with local volumes, and one for each service that uses directories or
+/// disks of the host.
+fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in state.services.values() {
+        let name = &service.spec.name;
+        let hosts = hosts(old, state, service);
+        let mounts = service.spec.task.container.mounts.iter();
+        let volumes = sources(mounts.filter(|mount| is_local_volume(mount)));
+        if !volumes.is_empty() {
+            let pins = pins(state, service, "runs only on");
+            lines.push(format!("{name}: volume {volumes} on {hosts}{pins}"));
+        }
+        let dirs = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
+        if !dirs.is_empty() {
+            let pins = pins(state, service, "starts on");
+            lines.push(format!(
+                "{name}: {dirs} on {hosts}{pins}; after the move, only constraints keep tasks with such directories"
+            ));
+        }
+    }
+    lines.sort();
+    lines
+}
+
+fn sources<'a>(mounts: impl Iterator<Item = &'a Mount>) -> String {
+    Vec::from_iter(mounts.map(|mount| mount.source.as_str())).join(", ")
+}
+
+/// The hosts where tasks of the service are known to have run.
+fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
+    let tasks = old.tasks_of(&service.id).filter(|task| task.has_run());
+    let names: BTreeSet<&str> = tasks.map(|task| state.name_of_node(&task.node_id)).collect();
+    match (names.is_empty(), old.nodes.as_slice()) {
+        (false, _) => Vec::from_iter(names).join(", "),
+        (true, [only]) => node_name(only).to_string(),
+        (true, _) => "an unknown host, because no task has run recently".to_string(),
+    }
+}
+
+/// Describes which of the service's tasks are pinned to which host.
+fn pins(state: &ClusterState, service: &Service, verb: &str) -> String {
+    let imports = service.import.iter().filter(|_| !is_global(&service.spec));
+    let mut pins: Vec<&ImportPin> = imports.flat_map(|import| &import.pins).collect();
+    pins.sort_by_key(|pin| pin.slot);
+    let text = |pin: &ImportPin| format!("; task {} {verb} {}", pin.slot, state.name_of_node(&pin.node_id));
+    pins.into_iter().map(text).collect()
+}
+
+fn ports(state: &ClusterState) -> Vec<String> {
+    let published = state
+        .services
+        .values()
+        .filter(|service| !service.ports.is_empty());
+    let line = |service: &std::sync::Arc<Service>| {
+        let ports = service.ports.iter().map(|port| match port.published_port {
+            0 => format!("any free port for {}", port.target_port),
+            number => format!("{number}/{}", port.protocol().as_str()),
+        });
+        format!("{}: {}", service.spec.name, Vec::from_iter(ports).join(", "))
+    };
+    let mut lines: Vec<String> = published.map(line).collect();
+    lines.sort();
+    lines
+}

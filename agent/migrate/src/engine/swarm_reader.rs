@@ -1,0 +1,132 @@
+//! Reads the old swarm from a manager's files, and translates it to Skep's state. Prompts for the unlock key
+//! if the swarm has autolock.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use skep_client::prompt::prompt_hidden;
+use skep_host::say_error;
+use skep_manager::{Clock, new_keys};
+use skep_model::Node;
+use skep_model::id::object_id;
+
+use super::docker_daemon::is_in_docker_swarm;
+use super::engine_api::EngineApi;
+use super::host_firewall::host_rules;
+use super::options::SourceOptions;
+use crate::core::decrypt::KeyError;
+use crate::core::firewall::{AllowRule, HostRules};
+use crate::core::inventory::HostVolumes;
+use crate::core::store::{Store, StoreError, UnconfirmedPolicy};
+use crate::core::swarmkit::OldSwarm;
+use crate::core::translate::{TranslateOptions, Translation, translate};
+use crate::io::swarm_dir;
+
+/// The allow rules, firewalls and volumes of all hosts. A multi-host migration persists them, because a host
+/// can lose its firewall rules in a restart.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+pub struct TranslationInputs {
+    pub allow: Vec<AllowRule>,
+    /// The result of [`host_rules`] on each host.
+    pub firewalls: Vec<HostRules>,
+    pub volumes: HostVolumes,
+}
+
+#[derive(Clone)]
+pub struct SwarmReader {
+    /// Set while a running swarm is migrated host by host.
+    is_following: bool,
+    /// Set if the swarm is known to have a leader.
+    has_leader: bool,
+    source: SourceOptions,
+    /// The cached unlock key, so that the user is prompted only once.
+    unlock_key: Option<String>,
+    /// The firewalls whose rules in `DOCKER-USER` become allow lists. Initially only this host's.
+    firewalls: Vec<HostRules>,
+    volumes: HostVolumes,
+}
+
+impl SwarmReader {
+    pub async fn new(source: SourceOptions) -> anyhow::Result<SwarmReader> {
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "only root can read the old swarm and the firewall: use sudo"
+        );
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+        };
+        Ok(SwarmReader {
+            unlock_key: source.key_file.as_ref().map(read).transpose()?,
+            firewalls: vec![host_rules().await?],
+            volumes: HostVolumes::new(),
+            is_following: false,
+            has_leader: false,
+            source,
+        })
+    }
+
+    /// Switches to reading a running swarm whose services are being migrated one by one. Adds the user's
+    /// `--allow` options to `inputs`, and returns the result.
+    pub fn follow(&mut self, mut inputs: TranslationInputs) -> TranslationInputs {
+        inputs
+            .allow
+            .retain(|earlier| !self.source.allow.contains(earlier));
+        inputs.allow.append(&mut self.source.allow);
+        self.source.allow.clone_from(&inputs.allow);
+        self.firewalls.clone_from(&inputs.firewalls);
+        self.volumes.clone_from(&inputs.volumes);
+        self.is_following = true;
+        inputs
+    }
+
+    /// Records whether this host's Docker swarm has a leader. If so, the swarm's last change will be
+    /// committed. The files alone cannot show that.
+    pub async fn detect_leader(&mut self, swarm_dir: &Path) {
+        self.has_leader = is_in_docker_swarm(swarm_dir) && EngineApi::local().get("/nodes").await.is_ok();
+    }
+
+    pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
+        say_error!("reading {}", path.display());
+        self.read_quietly(path)
+    }
+
+    pub fn read_quietly(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
+        let files = swarm_dir::read(path)?;
+        let unconfirmed = match self.source.with_unconfirmed {
+            _ if self.is_following || self.has_leader => UnconfirmedPolicy::Trust,
+            true => UnconfirmedPolicy::Apply,
+            false => UnconfirmedPolicy::Skip,
+        };
+        let mut store = Store::read(&files, self.unlock_key.as_deref(), unconfirmed);
+        if let Err(StoreError::Key(KeyError::Locked)) = store {
+            let key = prompt_hidden("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
+            ensure!(
+                !key.is_empty(),
+                "{}: enter it, or use --key-file",
+                KeyError::Locked
+            );
+            store = Store::read(&files, Some(self.unlock_key.insert(key).as_str()), unconfirmed);
+        }
+        Ok(OldSwarm::read(
+            &store.with_context(|| path.display().to_string())?,
+        ))
+    }
+
+    /// Translates the old swarm. `local_node` is this host's node in that swarm.
+    pub fn translate(&self, old: &OldSwarm, local_node: Option<&Node>) -> anyhow::Result<Translation> {
+        let mut allowed = self.source.allow.clone();
+        if self.is_following {
+            let exists = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
+            allowed.retain(|allowed| allowed.service.as_ref().is_none_or(exists));
+        }
+        let options = TranslateOptions {
+            keys: new_keys()?,
+            node_id: local_node.map_or_else(|| object_id(rand::random()).into(), |node| node.id.clone()),
+            allowed,
+            firewalls: self.firewalls.clone(),
+            volumes: self.volumes.clone(),
+            now: Clock::default().now(),
+        };
+        Ok(translate(old, &options)?)
+    }
+}

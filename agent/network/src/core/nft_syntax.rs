@@ -1,0 +1,54 @@
+//! Formats the parts of nftables scripts that several of Skep's tables need.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use ipnet::IpNet;
+
+use crate::core::published_ports::ranges;
+
+/// Returns the commands that delete a table if it exists. `table` includes the family, as in `inet skep`. The
+/// commands first declare the table, because deleting a missing table is an error.
+pub fn delete_table(table: &str) -> String {
+    format!("table {table}\ndelete table {table}\n")
+}
+
+/// Formats a set or a map. The caller must pass at least one element, because nft has no empty sets.
+pub fn nft_set(elements: impl IntoIterator<Item = impl Display>) -> String {
+    let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
+    format!("{{ {} }}", elements.join(", "))
+}
+
+/// Formats a set in text order and without duplicates. Returns `None` if there are no elements.
+pub fn sorted_set(elements: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let elements: BTreeSet<String> = elements.into_iter().map(|element| element.to_string()).collect();
+    (!elements.is_empty()).then(|| nft_set(elements))
+}
+
+/// Formats a set of ports, with consecutive ports as ranges. Returns `None` if there are no ports.
+pub fn port_set(numbers: impl IntoIterator<Item = u16>) -> Option<String> {
+    let ranges = ranges(numbers);
+    (!ranges.is_empty()).then(|| nft_set(ranges))
+}
+
+/// The nft keyword for the family of an address or a network.
+pub fn family(address: impl Into<IpNet>) -> &'static str {
+    match address.into() {
+        IpNet::V4(_) => "ip",
+        IpNet::V6(_) => "ip6",
+    }
+}
+
+/// Returns one accept rule for each address family in `addresses`. A rule matches a packet if `condition`
+/// holds and the packet's `field` (`saddr` or `daddr`) is in `addresses`.
+pub fn accept_rules<A: Copy + Display + Into<IpNet>>(
+    condition: &str,
+    field: &str,
+    addresses: &[A],
+) -> String {
+    let rule = |name: &str| {
+        let set = sorted_set(addresses.iter().filter(|address| family(**address) == name))?;
+        Some(format!("\t\t{condition}{name} {field} {set} accept\n"))
+    };
+    ["ip", "ip6"].into_iter().filter_map(rule).collect()
+}

@@ -1,0 +1,177 @@
+//! Adds and removes floating IPs and routes through rtnetlink. An address expires after
+//! [`ADDRESS_LIFETIME_S`] unless it is renewed. `floating_ip/core/address_plan.rs` decides which changes to
+//! make.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, CacheInfo,
+};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use rtnetlink::{Handle, RouteMessageBuilder};
+use skep_ebpf_loader::ADDRESS_LIFETIME_S;
+
+use crate::core::constants::ROUTE_PROTOCOL;
+use crate::floating_ip::core::address_plan::{Change, Installed};
+use crate::io::links::parse::{is_floating_ip, read_subnet};
+use crate::io::links::{LinkError, connect, netlink_error};
+
+/// A high metric, so that any other route to the subnet takes precedence.
+const ROUTE_METRIC: u32 = 4096;
+
+/// An rtnetlink connection that manages the floating IPs on this node's interfaces.
+#[derive(Debug, Clone)]
+pub struct Interfaces(Handle);
+
+impl Interfaces {
+    /// Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// The netlink socket cannot be opened.
+    pub fn open() -> Result<Self, LinkError> {
+        connect().map(Self)
+    }
+
+    /// Lists Skep's floating IPs and their routes.
+    ///
+    /// # Errors
+    /// The addresses or routes cannot be listed.
+    pub async fn installed(&self) -> Result<Installed, LinkError> {
+        let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
+        let addresses = addresses.await.map_err(netlink_error("list", "addresses"))?;
+        let mut routes = Vec::new();
+        for all in [
+            RouteMessageBuilder::<Ipv4Addr>::new().build(),
+            RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        ] {
+            let found = self.0.route().get(all).execute().try_collect::<Vec<_>>();
+            routes.extend(found.await.map_err(netlink_error("list", "routes"))?);
+        }
+        let ours = addresses.iter().filter(|message| is_floating_ip(message));
+        Ok(Installed {
+            addresses: ours
+                .filter_map(|message| Some((message.header.index, read_subnet(message)?.addr())))
+                .collect(),
+            routes: routes.iter().filter_map(read_route).collect(),
+        })
+    }
+
+    /// Applies one change. Idempotent.
+    ///
+    /// # Errors
+    /// The kernel refuses the change.
+    pub async fn apply(&self, change: Change) -> Result<(), LinkError> {
+        let (operation, object, ifindex) = match change {
+            Change::AddRoute(ifindex, subnet) => ("add route to", subnet.to_string(), ifindex),
+            Change::AddAddress(ifindex, address) => ("add address", address.to_string(), ifindex),
+            Change::RemoveAddress(ifindex, address) => ("remove address", address.to_string(), ifindex),
+            Change::RemoveRoute(ifindex, subnet) => ("remove route to", subnet.to_string(), ifindex),
+        };
+        let object = format!("{object} on interface {ifindex}");
+        // If the interface is gone, so are its addresses and routes.
+        ignore_errno(self.execute(change).await, libc::ENODEV).map_err(netlink_error(operation, &object))
+    }
+
+    async fn execute(&self, change: Change) -> Result<(), rtnetlink::Error> {
+        match change {
+            Change::AddRoute(ifindex, subnet) => {
+                let request = self.0.route().add(route(ifindex, subnet));
+                request.replace().execute().await
+            }
+            Change::AddAddress(ifindex, address) => {
+                let message = address_message(ifindex, address);
+                let mut request = self.0.address().add(ifindex, address, message.header.prefix_len);
+                *request.message_mut() = message;
+                request.replace().execute().await
+            }
+            Change::RemoveAddress(ifindex, address) => {
+                let request = self.0.address().del(address_message(ifindex, address));
+                ignore_errno(request.execute().await, libc::EADDRNOTAVAIL)
+            }
+            Change::RemoveRoute(ifindex, subnet) => {
+                let request = self.0.route().del(route(ifindex, subnet));
+                ignore_errno(request.execute().await, libc::ESRCH)
+            }
+        }
+    }
+}
+
+/// Uses a host prefix instead of the subnet's, so that the address is never the subnet's primary address.
+/// Removing a primary address would also remove the node's own addresses (net/ipv4/devinet.c,
+/// __inet_del_ifa).
+fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = match address {
+        IpAddr::V4(_) => netlink_packet_route::AddressFamily::Inet,
+        IpAddr::V6(_) => netlink_packet_route::AddressFamily::Inet6,
+    };
+    message.header.prefix_len = IpNet::from(address).prefix_len();
+    message.header.index = ifindex;
+    let mut lifetime = CacheInfo::default();
+    lifetime.ifa_valid = ADDRESS_LIFETIME_S;
+    // The address is deprecated from the start, so that the node's own connections do not use it as their
+    // source.
+    lifetime.ifa_preferred = 0;
+    // Duplicate address detection would delay a takeover, and fail while the previous active node still has
+    // the address.
+    let mut flags = AddressFlags::Noprefixroute;
+    flags.set(AddressFlags::Nodad, address.is_ipv6());
+    message.attributes = vec![
+        AddressAttribute::Local(address),
+        AddressAttribute::Address(address),
+        AddressAttribute::Flags(flags),
+        AddressAttribute::CacheInfo(lifetime),
+        AddressAttribute::Protocol(AddressProtocol::Other(ROUTE_PROTOCOL)),
+    ];
+    message
+}
+
+fn route(ifindex: u32, subnet: IpNet) -> RouteMessage {
+    let mut route = match subnet {
+        IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .scope(RouteScope::Link)
+            .build(),
+        IpNet::V6(subnet) => RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .build(),
+    };
+    route.header.protocol = RouteProtocol::Other(ROUTE_PROTOCOL);
+    route.attributes.extend([
+        RouteAttribute::Oif(ifindex),
+        RouteAttribute::Priority(ROUTE_METRIC),
+    ]);
+    route
+}
+
+/// Parses a floating IP's route. The metric distinguishes it from Skep's routes to containers.
+fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
+    let length = message.header.destination_prefix_length;
+    let is_ours = message.header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL)
+        && message.header.kind == RouteType::Unicast
+        && message
+            .attributes
+            .contains(&RouteAttribute::Priority(ROUTE_METRIC));
+    let mut ifindex = None;
+    let mut subnet = None;
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Oif(index) => ifindex = Some(*index),
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => subnet = Some(IpAddr::V4(*address)),
+            RouteAttribute::Destination(RouteAddress::Inet6(address)) => subnet = Some(IpAddr::V6(*address)),
+            _ => {}
+        }
+    }
+    is_ours.then_some((ifindex?, IpNet::new(subnet?, length).ok()?))
+}
+
+fn ignore_errno(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
+    match result {
+        Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -code => Ok(()),
+        result => result,
+    }
+}

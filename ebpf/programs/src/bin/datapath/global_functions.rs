@@ -1,0 +1,62 @@
+//! Declares global eBPF functions, which make the programs load faster.
+//!
+//! The kernel's verifier walks through an ordinary function once for each path that leads to a call. The
+//! verifier checks a global function only once, and assumes nothing about its result. A function should be
+//! global if it has many branches and many paths lead to it. `programs_stay_small` in the tests limits the
+//! verifier's work.
+//!
+//! bpf-linker marks a function as global if its symbol is exported. Such a function must return a number and
+//! cannot be generic. It takes numbers and the program's context. A global function looks up the [`Scratch`]
+//! itself, because Linux 6.1 refuses a pointer argument as the key of a map.
+
+use crate::scratch::Scratch;
+
+/// `global!(fn name(skb, scratch, a, b) = body)` declares `name`, which calls `body` inside a global function
+/// for each family.
+///
+/// `body` must be `#[inline(always)]`. `skb` may be left out. The further arguments and the result are `u32`.
+macro_rules! global {
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(skb, scratch $(, $number:ident)*) = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [skb] [$($number)*] $body);
+    };
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(scratch $(, $number:ident)*) = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [] [$($number)*] $body);
+    };
+    (@both $(#[$about:meta])* $visibility:vis $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {
+        $(#[$about])*
+        #[inline(always)]
+        $visibility fn $name<A: $crate::family::Family>(
+            $($skb: &mut $crate::skb::Skb,)?
+            scratch: &mut $crate::scratch::Scratch<A>,
+            $($number: u32,)*
+        ) -> u32 {
+            $crate::global_functions::expose(scratch);
+            if A::KEY_BIT == 0 {
+                global!(@call u32, "v4" $name [$($skb)?] [$($number)*] $body)
+            } else {
+                global!(@call skep_ebpf_common::Address, "v6" $name [$($skb)?] [$($number)*] $body)
+            }
+        }
+    };
+    (@call $family:ty, $suffix:literal $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {{
+        #[unsafe(export_name = concat!(module_path!(), "::", stringify!($name), "_", $suffix))]
+        #[inline(never)]
+        extern "C" fn $name($($skb: *mut aya_ebpf::bindings::__sk_buff,)? $($number: u32,)*) -> u32 {
+            match <$family as $crate::family::Family>::scratch() {
+                Some(scratch) => $body($(&mut $crate::skb::Skb::new($skb),)? scratch, $($number,)*),
+                None => $crate::verdict::drop(skep_ebpf_common::DropReason::MissingConfig),
+            }
+        }
+        $name($($skb.raw(),)? $($number,)*)
+    }};
+}
+pub(crate) use global;
+
+/// Tells the compiler that later calls may read and write `scratch`, as a global function does through its
+/// own pointer.
+#[inline(always)]
+pub fn expose<A>(scratch: &mut Scratch<A>) {
+    // SAFETY: the instruction changes nothing. An empty `asm!` block would produce line information that the
+    // kernel rejects.
+    unsafe { core::arch::asm!("{0} = {0}", in(reg) core::ptr::from_mut(scratch), options(nostack)) };
+}
