@@ -118,10 +118,7 @@ fn serve_asset(path: &str, headers: &HeaderMap) -> HandlerResult {
     let asset = find_asset(path).ok_or_else(|| http_error(StatusCode::NOT_FOUND, "page not found"))?;
     let digest = digest::digest(&digest::SHA256, asset.content);
     let tag = format!("\"{}\"", hex::encode(&digest.as_ref()[..8]));
-    let is_cached = headers
-        .get(IF_NONE_MATCH)
-        .is_some_and(|etag| etag.as_bytes() == tag.as_bytes());
-    let mut response = match is_cached {
+    let mut response = match is_cached(headers, &tag) {
         true => full_response(StatusCode::NOT_MODIFIED, "", Bytes::new()),
         false => full_response(StatusCode::OK, asset.content_type, asset.content),
     };
@@ -129,6 +126,15 @@ fn serve_asset(path: &str, headers: &HeaderMap) -> HandlerResult {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.extend(HeaderValue::from_str(&tag).map(|tag| (ETAG, tag)));
     Ok(response)
+}
+
+/// Whether `If-None-Match` lists `tag`. Weak tags match too (RFC 9110, 13.1.2).
+fn is_cached(headers: &HeaderMap, tag: &str) -> bool {
+    let lines = headers.get_all(IF_NONE_MATCH).iter();
+    lines
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(','))
+        .any(|listed| listed.trim().trim_start_matches("W/") == tag)
 }
 
 fn unauthorized(error: TokenError) -> HttpError {
@@ -273,4 +279,20 @@ where
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_listed_etag_matches() {
+        let mut headers = HeaderMap::new();
+        headers.append(IF_NONE_MATCH, HeaderValue::from_static(r#""a""#));
+        headers.append(IF_NONE_MATCH, HeaderValue::from_static(r#""b", W/"c""#));
+        for tag in [r#""a""#, r#""b""#, r#""c""#] {
+            assert!(is_cached(&headers, tag), "{tag}");
+        }
+        assert!(!is_cached(&headers, r#""d""#));
+    }
 }

@@ -274,7 +274,7 @@ fn is_forwarding_header(name: &str) -> bool {
 }
 
 /// Returns the value of `X-Forwarded-For` with `peer` appended.
-fn forwarded_for(headers: &HeaderMap, peer: &HeaderValue) -> HeaderValue {
+pub fn forwarded_for(headers: &HeaderMap, peer: &HeaderValue) -> HeaderValue {
     if !headers.contains_key(FORWARDED_FOR) {
         return peer.clone();
     }

@@ -1,5 +1,6 @@
 //! Runs the middlewares of a router in order.
 
+use std::slice;
 use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
@@ -129,6 +130,32 @@ impl ChainRun {
     /// Returns the changes to apply to a response with this status and these headers. The response is the
     /// task's, or the gateway's own 502, 503 or 504.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
+        self.response_changes(&self.chain.middlewares[..self.passed], status, headers)
+    }
+
+    /// Lets the middlewares that the request has passed change the headers of a reply, as they would change
+    /// those of a task's response.
+    pub fn finish(&self, reply: Reply) -> Reply {
+        self.edit_reply(&self.chain.middlewares[..self.passed], reply)
+    }
+
+    /// Like [`ChainRun::finish`], for an error page. As in Traefik, only the middlewares before `errors` see
+    /// the page. The later ones saw the response that it replaces.
+    pub fn finish_page(&self, page: Reply) -> Reply {
+        let passed = &self.chain.middlewares[..self.passed];
+        let position = passed.iter().position(|middleware| {
+            let changes = self.response_changes(slice::from_ref(middleware), page.status, &HeaderMap::new());
+            changes.page.is_some()
+        });
+        self.edit_reply(&passed[..position.unwrap_or(passed.len())], page)
+    }
+
+    fn response_changes(
+        &self,
+        middlewares: &[Arc<dyn Middleware>],
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) -> ResponseChanges {
         let mut context = ResponseContext {
             status,
             headers,
@@ -136,7 +163,7 @@ impl ChainRun {
             changes: ResponseChanges::default(),
         };
         // The last middleware that saw the request sees the response first.
-        for middleware in self.chain.middlewares[..self.passed].iter().rev() {
+        for middleware in middlewares.iter().rev() {
             middleware.response(&mut context);
         }
         context.changes
@@ -155,13 +182,13 @@ impl ChainRun {
         true
     }
 
-    /// Lets the earlier middlewares change a middleware's reply, as they would change a task's response.
-    fn finish(&self, mut reply: Reply) -> Reply {
-        if self.passed == 0 {
+    fn edit_reply(&self, middlewares: &[Arc<dyn Middleware>], mut reply: Reply) -> Reply {
+        if middlewares.is_empty() {
             return reply;
         }
         let mut headers: HeaderMap = reply.headers.into_iter().collect();
-        request::apply(&self.response(reply.status, &headers).headers, &mut headers);
+        let changes = self.response_changes(middlewares, reply.status, &headers);
+        request::apply(&changes.headers, &mut headers);
         reply.headers = headers
             .iter()
             .map(|(name, value)| (name.clone(), value.clone()))

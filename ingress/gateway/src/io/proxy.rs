@@ -292,7 +292,7 @@ impl ProxyHttp for Proxy {
                     .fetch_error_page(session.req_header(), &page, response.status)
                     .await
             {
-                ctx.reply = Some(reply);
+                ctx.reply = Some(run.finish_page(reply));
                 return Err(Error::new(REPLACED));
             }
             response::edit(response, &changes.headers)?;

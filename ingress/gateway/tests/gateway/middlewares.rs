@@ -42,7 +42,8 @@ async fn error_pages_are_fetched_from_another_service() {
     let task = Task::new("a").await;
     let pages = Task::new("pages").await;
     let labels = [
-        ("traefik.http.routers.web.middlewares", "pages"),
+        ("traefik.http.routers.web.middlewares", "frames,pages"),
+        ("traefik.http.middlewares.frames.headers.framedeny", "true"),
         ("traefik.http.middlewares.pages.errors.status", "500-599"),
         ("traefik.http.middlewares.pages.errors.service", "pages"),
         ("traefik.http.middlewares.pages.errors.query", "/page-{status}"),
@@ -65,14 +66,22 @@ async fn error_pages_are_fetched_from_another_service() {
         ..Feed::default()
     };
     let mut fixture = Fixture::new(feed(&[&task])).await;
-    let response = fetch(fixture.http(), request("GET", "/status/503")).await;
+    let mut failing = request("GET", "/status/503");
+    for language in ["de", "en"] {
+        failing
+            .headers_mut()
+            .append("accept-language", language.parse().unwrap());
+    }
+    let response = fetch(fixture.http(), failing).await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(response.headers()["x-frame-options"], "DENY");
     let page = json_body(response).await;
     assert_eq!(
         (&page["task"], &page["path"]),
         (&"pages".into(), &"/page-503".into())
     );
     assert_eq!(page["headers"]["host"][0], "web.test");
+    assert_eq!(page["headers"]["accept-language"][1], "en");
     // Other statuses are unchanged.
     let response = fetch(fixture.http(), request("GET", "/status/404")).await;
     assert_eq!(
@@ -84,7 +93,41 @@ async fn error_pages_are_fetched_from_another_service() {
     fixture.send_feed(feed(&[&absent])).await;
     let response = fetch(fixture.http(), request("GET", "/")).await;
     assert_eq!(response.status(), StatusCode::BAD_GATEWAY);
+    assert_eq!(response.headers()["x-frame-options"], "DENY");
     assert_eq!(json_body(response).await["path"], "/page-502");
+    fixture.send_feed(feed(&[])).await;
+    let response = fetch(fixture.http(), request("GET", "/")).await;
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(json_body(response).await["path"], "/page-503");
+}
+
+#[tokio::test]
+async fn middlewares_change_the_headers_of_gateway_errors() {
+    let absent = Task::absent("absent");
+    let labels = [
+        ("traefik.http.routers.web.middlewares", "frames,small"),
+        ("traefik.http.middlewares.frames.headers.framedeny", "true"),
+        (
+            "traefik.http.middlewares.small.buffering.maxrequestbodybytes",
+            "1",
+        ),
+    ];
+    let feed = |tasks: &[&Task]| Feed {
+        services: vec![service(tasks, &labels)],
+        ..Feed::default()
+    };
+    let mut fixture = Fixture::new(feed(&[&absent])).await;
+    let response = fetch(fixture.http(), request("GET", "/")).await;
+    assert_eq!(response.status(), StatusCode::BAD_GATEWAY);
+    assert_eq!(response.headers()["x-frame-options"], "DENY");
+    let large = "POST / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\nContent-Length: 2\r\n\r\nxx";
+    let response = raw(fixture.http(), large).await;
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
+    assert!(response.contains("DENY"), "{response}");
+    fixture.send_feed(feed(&[])).await;
+    let response = fetch(fixture.http(), request("GET", "/")).await;
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(response.headers()["x-frame-options"], "DENY");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
 use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
-use crate::core::forwarding_headers::FORWARDED_FOR;
+use crate::core::forwarding_headers::{self, FORWARDED_FOR};
 use crate::core::go_regex;
 use crate::core::labels::Options;
 use crate::core::request::{
@@ -52,7 +52,7 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     let text = options.required("address")?;
     let address: Uri = text
         .parse()
-        .map_err(|_| format!("`{text}` is no address such as http://auth:9091/verify"))?;
+        .map_err(|_| format!("`{text}` is not an address such as http://auth:9091/verify"))?;
     if !matches!(address.scheme_str(), Some("http" | "https")) || address.host().is_none() {
         return Err(format!("`{text}` must begin with http:// or https://"));
     }
@@ -164,8 +164,10 @@ impl ForwardAuth {
             .rsplit_once(':')
             .map(|(_, port)| port)
             .filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
+        if let Some(hops) = forwarded_for(context) {
+            headers.insert(FORWARDED_FOR, hops);
+        }
         let forwarded = [
-            ("x-forwarded-for", forwarded_for(context)),
             ("x-forwarded-method", request.method.to_string()),
             (
                 "x-forwarded-proto",
@@ -270,15 +272,13 @@ impl ForwardAuth {
 }
 
 /// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
-fn forwarded_for(context: &RequestContext<'_>) -> String {
-    let client = context.request.client.to_canonical();
-    match context
-        .trusted_header(&FORWARDED_FOR)
-        .and_then(|value| value.to_str().ok())
-    {
-        Some(previous_hops) => format!("{previous_hops}, {client}"),
-        None => client.to_string(),
+fn forwarded_for(context: &RequestContext<'_>) -> Option<HeaderValue> {
+    let request = context.request;
+    let peer = HeaderValue::from_str(&request.client.to_canonical().to_string()).ok()?;
+    if !context.trusted.contains(request.client) {
+        return Some(peer);
     }
+    Some(forwarding_headers::forwarded_for(request.headers, &peer))
 }
 
 /// Whether proxies use this header to describe the client's request. A client could lie in such a header:

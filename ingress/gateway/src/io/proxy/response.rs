@@ -73,16 +73,16 @@ impl Gateway {
         ctx: &ProxyContext,
         status: StatusCode,
     ) -> Reply {
-        let changes = ctx
-            .run
-            .as_ref()
-            .map(|run| run.response(status, &HeaderMap::new()));
-        let page = changes.and_then(|changes| changes.page);
-        let reply = match page {
-            Some(page) => self.fetch_error_page(request, &page, status).await,
-            None => None,
+        let Some(run) = &ctx.run else {
+            return plain(status);
         };
-        reply.unwrap_or_else(|| plain(status))
+        let changes = run.response(status, &HeaderMap::new());
+        if let Some(page) = changes.page
+            && let Some(reply) = self.fetch_error_page(request, &page, status).await
+        {
+            return run.finish_page(reply);
+        }
+        run.finish(plain(status))
     }
 
     /// Fetches an error page. Returns `None` if the page's service does not respond.
@@ -103,9 +103,11 @@ impl Gateway {
             .authority(address.to_string())
             .path_and_query(page.path.as_str());
         let forwarded = [HOST, ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, USER_AGENT];
-        let headers = forwarded
-            .into_iter()
-            .filter_map(|name| Some((name.clone(), request.headers.get(name)?.clone())));
+        let headers = request
+            .headers
+            .iter()
+            .filter(|(name, _)| forwarded.contains(name))
+            .map(|(name, value)| (name.clone(), value.clone()));
         let subrequest = Subrequest {
             method: Method::GET,
             uri: uri.build().ok()?,

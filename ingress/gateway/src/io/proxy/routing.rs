@@ -176,14 +176,16 @@ impl Gateway {
             }
         };
         let size = framing::content_length(&head.headers);
+        let refusal = match (size, ctx.changes.max_body) {
+            (Some(size), Some(max)) if size > max => Some(run.finish(plain(StatusCode::PAYLOAD_TOO_LARGE))),
+            _ => None,
+        };
         ctx.run = Some(run);
         if router.target.backends.is_empty() {
-            return Err(plain(StatusCode::SERVICE_UNAVAILABLE));
+            // Boxed, so that fetching an error page does not enlarge the future of every request.
+            return Err(Box::pin(self.error_reply(head, ctx, StatusCode::SERVICE_UNAVAILABLE)).await);
         }
-        match (size, ctx.changes.max_body) {
-            (Some(size), Some(max)) if size > max => Err(plain(StatusCode::PAYLOAD_TOO_LARGE)),
-            _ => Ok(()),
-        }
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Runs [`ChainRun::next`] on a blocking thread. Checking a password takes many milliseconds, and this

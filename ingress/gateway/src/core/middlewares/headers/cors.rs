@@ -63,8 +63,12 @@ impl Cors {
         if context.request.method != Method::OPTIONS {
             return None;
         }
-        let requested = context.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
-        let allowed_headers = self.allowed(&self.headers, requested);
+        let requested = join_lines(&edited(
+            context.request.headers,
+            &context.changes.headers,
+            &header::ACCESS_CONTROL_REQUEST_HEADERS,
+        ));
+        let allowed_headers = self.allowed(&self.headers, requested.as_ref());
         let allowed_methods = self.allowed(&self.methods, Some(method));
         let values = [
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, self.credentials()),
@@ -148,12 +152,23 @@ impl Cors {
 /// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites
 /// apart.
 fn vary(context: &ResponseContext<'_>) -> Option<HeaderValue> {
-    let before = edited(context.headers, &context.changes.headers, &VARY)
-        .first()
-        .and_then(|value| value.to_str().ok());
-    match before.unwrap_or_default() {
-        "Origin" => None,
-        "" => Some(HeaderValue::from_static("Origin")),
-        before => HeaderValue::from_str(&format!("{before},Origin")).ok(),
+    let origin = HeaderValue::from_static("Origin");
+    let mut lines = edited(context.headers, &context.changes.headers, &VARY);
+    let has_origin = lines
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
+        .any(|name| name.trim_ascii().eq_ignore_ascii_case(b"origin"));
+    if has_origin {
+        return None;
     }
+    lines.push(&origin);
+    join_lines(&lines)
+}
+
+/// Joins the lines of a list-valued header (RFC 9110, 5.3). Returns `None` if the list is empty.
+fn join_lines(lines: &[&HeaderValue]) -> Option<HeaderValue> {
+    let lines = lines.iter().map(|line| line.as_bytes());
+    let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
+    let joined = HeaderValue::from_bytes(&lines.join(&b","[..])).ok();
+    joined.filter(|value| !value.is_empty())
 }

@@ -150,6 +150,23 @@ fn forward_auth_ignores_spoofed_headers() {
 }
 
 #[test]
+fn forward_auth_sends_all_hops_of_a_trusted_proxy() {
+    let chain = chain(&["a"], &AUTH, &["skep.gateway.trusted-ips=10.0.0.0/8"]).unwrap();
+    for forged in ["1.1.1.1", "ü"] {
+        let test_request = get("http://a/")
+            .from("10.0.0.1")
+            .header("x-forwarded-for", forged)
+            .header("x-forwarded-for", "192.0.2.7");
+        let subrequest = auth_request(&mut chain.start(), &test_request);
+        let expected = format!("{forged}, 192.0.2.7, 10.0.0.1");
+        assert_eq!(
+            subrequest.headers["x-forwarded-for"].as_bytes(),
+            expected.as_bytes()
+        );
+    }
+}
+
+#[test]
 fn forward_auth_copies_response_headers() {
     let test_request = get("http://a/")
         .header("x-user", "admin")

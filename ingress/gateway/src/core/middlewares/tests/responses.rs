@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use crate::core::request::ErrorPage;
+use crate::core::request::{ErrorPage, Reply};
 use crate::core::test_util::{TestRequest, chain, forward, get, headers, reply};
 
 /// Returns the headers of the response to `trial`, if the service responded with the headers `before`.
@@ -142,6 +142,35 @@ fn responses_have_cors_headers() {
 }
 
 #[test]
+fn cors_reads_all_lines_of_a_list() {
+    let vary = ["a.headers.addvaryheader=true"];
+    let before = [("vary", "Accept"), ("vary", "Cookie")];
+    assert_eq!(
+        response_headers(&vary, &get("http://a/"), &before),
+        ["vary: Accept,Cookie,Origin"]
+    );
+    let before = [("vary", "Accept"), ("vary", "Cookie, origin")];
+    assert_eq!(
+        response_headers(&vary, &get("http://a/"), &before),
+        ["vary: Accept", "vary: Cookie, origin"]
+    );
+
+    let lines = [
+        "a.headers.accesscontrolallowheaders=*",
+        "a.headers.accesscontrolallowcredentials=true",
+    ];
+    let preflight = get("http://a/")
+        .method("OPTIONS")
+        .header("origin", "https://b")
+        .header("access-control-request-method", "GET")
+        .header("access-control-request-headers", "x-a")
+        .header("access-control-request-headers", "x-b");
+    let response = reply(&mut chain(&["a"], &lines, &[]).unwrap().start(), &preflight);
+    let all: HeaderMap = response.headers.into_iter().collect();
+    assert_eq!(all["access-control-allow-headers"], "x-a,x-b");
+}
+
+#[test]
 fn other_hosts_are_refused() {
     let chain = chain(&["a"], &["a.headers.allowedhosts=A.example.com"], &[]).unwrap();
     assert!(chain.restricts_access());
@@ -171,4 +200,20 @@ fn errors_get_a_page() {
     };
     assert_eq!(page(503), Some(expected));
     assert!(page(404).is_some() && page(200).is_none() && page(600).is_none());
+}
+
+#[test]
+fn only_earlier_middlewares_change_an_error_page() {
+    let lines = [
+        "a.headers.customresponseheaders.X-Earlier=1",
+        "b.errors.status=503",
+        "b.errors.service=pages",
+        "c.headers.customresponseheaders.X-Later=1",
+    ];
+    let mut run = chain(&["a", "b", "c"], &lines, &[]).unwrap().start();
+    forward(&mut run, &get("http://a/"));
+    let page = run.finish_page(Reply::new(StatusCode::SERVICE_UNAVAILABLE));
+    let all: HeaderMap = page.headers.into_iter().collect();
+    assert!(all.contains_key("x-earlier"));
+    assert!(!all.contains_key("x-later"));
 }
