@@ -52,6 +52,9 @@ pub struct QueryHandler {
 #[derive(Debug)]
 pub enum Resolution {
     Ignore,
+    /// A reply from the table. A listener may cache it, and counts each hit as [`Outcome::Table`].
+    Table(Vec<u8>),
+    /// Any other reply. It must not be cached, because the observer must see every denial and resolved name.
     Reply(Vec<u8>),
     /// The query must be forwarded upstream, which takes time. Finish it in a separate task.
     Pending(Box<PendingQuery>),
@@ -131,7 +134,7 @@ impl QueryHandler {
             Action::Ignore => return Resolution::Ignore,
             Action::Reply(reply) => {
                 self.counts.add(Outcome::Table);
-                return Resolution::Reply(reply);
+                return Resolution::Table(reply);
             }
             Action::Deny(request) => {
                 self.counts.add(Outcome::Denied);

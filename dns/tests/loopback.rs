@@ -11,7 +11,7 @@ use std::time::Duration;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use skep_dns::{Client, ContainerResolver, Server, Table, Zone};
+use skep_dns::{Client, ContainerResolver, Outcome, Server, Table, Zone};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -238,6 +238,29 @@ async fn new_table_applies_immediately() {
         (reply.metadata.response_code, reply.answers.len()),
         (ResponseCode::NoError, 0)
     );
+}
+
+#[tokio::test]
+async fn repeated_queries_are_counted() {
+    let (server, _table) = start(&[]);
+    for _ in 0..3 {
+        query_udp(server.local_addr(), 11, &query("web.", RecordType::A)).await;
+    }
+    assert_eq!(server.counts().get(Outcome::Table), 3);
+}
+
+#[tokio::test]
+async fn repeated_denials_are_not_cached() {
+    let (server, table_sender) = start(&[]);
+    let mut next = table();
+    next.clients.get_mut(&loopback(11)).unwrap().egress = Some(Arc::default());
+    table_sender.send_replace(Arc::new(next));
+    for _ in 0..3 {
+        let reply = query_udp(server.local_addr(), 11, &query("example.com.", RecordType::A)).await;
+        assert_eq!(reply.metadata.response_code, ResponseCode::NXDomain);
+    }
+    assert_eq!(server.counts().get(Outcome::Denied), 3);
+    assert_eq!(server.counts().get(Outcome::Table), 0);
 }
 
 #[tokio::test]

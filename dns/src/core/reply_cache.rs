@@ -41,7 +41,7 @@ impl ReplyCache {
         Some(reply)
     }
 
-    /// Caches a reply if it came from the table and would be the same next time.
+    /// Caches a reply from the table if it would be the same next time.
     pub fn put(&mut self, table: &Arc<Table>, client: IpAddr, query: &[u8], reply: &[u8]) {
         if query.len() > MAX_CACHED_QUERY_SIZE || !is_cacheable(reply) {
             return;

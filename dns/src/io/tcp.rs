@@ -62,7 +62,7 @@ async fn serve_connection(
         permit.renew();
         let reply = match handler.begin(client, &query?, Transport::Tcp) {
             Resolution::Ignore => break,
-            Resolution::Reply(reply) => reply,
+            Resolution::Table(reply) | Resolution::Reply(reply) => reply,
             Resolution::Pending(pending) => pending.finish().await,
         };
         write_reply(&mut stream, &reply).await?;

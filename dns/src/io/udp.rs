@@ -15,6 +15,7 @@ use tracing::{debug, error, warn};
 use super::upstream::PENDING_LIMITS;
 use crate::core::message::{MAX_QUERY_SIZE, Transport};
 use crate::core::reply_cache::ReplyCache;
+use crate::metrics::Outcome;
 use crate::query_handler::{Origin, QueryHandler, Resolution};
 
 /// Delay before the socket is read again after an error, so that a persistent error does not cause a busy
@@ -82,15 +83,17 @@ fn handle_batch(
         let address = origin.client(client.ip());
         let query = &buffer[..length];
         if let Some(reply) = replies.get(&table, address, query) {
+            handler.counts.add(Outcome::Table);
             send(socket, client, &reply);
             continue;
         }
         match handler.begin(address, query, Transport::Udp) {
             Resolution::Ignore => {}
-            Resolution::Reply(reply) => {
+            Resolution::Table(reply) => {
                 send(socket, client, &reply);
                 replies.put(&table, address, query, &reply);
             }
+            Resolution::Reply(reply) => send(socket, client, &reply),
             Resolution::Pending(pending_query) => {
                 let socket = Arc::clone(socket);
                 pending.spawn(async move { send(&socket, client, &pending_query.finish().await) });
