@@ -33,6 +33,8 @@ use store::CertificateStore;
 
 mod dns_solver;
 mod store;
+#[cfg(test)]
+mod tests;
 
 /// The time between two reconcile passes while no order is in flight. A change of the swarm's state starts a
 /// pass immediately.
@@ -127,6 +129,7 @@ impl Controller {
     pub async fn reconcile(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
         let inventory = read_inventory(&state, &mut self.parse_cache);
+        self.prune(&inventory);
         let policy = gateway(&state).map(|gateway| policy(&state, gateway));
         let is_ordering = matches!(policy, Some(Policy::Order(_)));
         self.dns_solver(&inventory).clean_up(&state, is_ordering).await;
@@ -179,6 +182,19 @@ impl Controller {
         self.next_delay(&context, is_busy, max_delay)
     }
 
+    /// Forgets the certificates and orders that no longer exist. Users can remove them too.
+    fn prune(&mut self, inventory: &Inventory) {
+        let certificates: BTreeSet<&SecretOrConfigId> =
+            inventory.certificates.iter().map(|stored| &stored.id).collect();
+        self.renewals.retain(|id, _| certificates.contains(id));
+        let orders: BTreeSet<&SecretOrConfigId> = inventory.orders.iter().map(|order| &order.id).collect();
+        self.next_poll.retain(|id, _| orders.contains(id));
+        self.propagated.retain(|id| orders.contains(id));
+        if let Some(acme) = &mut self.acme {
+            acme.retain_orders(|url| inventory.orders.iter().any(|order| order.progress.url == url));
+        }
+    }
+
     fn next_delay(&self, context: &PassContext, is_busy: bool, max_delay: Duration) -> Duration {
         let backoff = self.backoff_until.saturating_duration_since(Instant::now());
         if is_busy {
@@ -195,8 +211,6 @@ impl Controller {
 
     async fn execute(&mut self, context: &PassContext, step: Step<'_>) -> Result<(), StepError> {
         if let Step::Remove { kind, id, reason } = step {
-            self.next_poll.remove(id);
-            self.propagated.remove(id);
             return Ok(self.store.remove(&context.state, kind, id, reason).await?);
         }
         // All other steps are skipped while ordering is off, and during the server's backoff.
@@ -394,9 +408,6 @@ impl Controller {
         self.store
             .save_certificate(&order.names, pem, &server.url)
             .await?;
-        if let Some(acme) = &mut self.acme {
-            acme.forget(&order.progress.url);
-        }
         tracing::info!(
             names = title(&order.names),
             server = server.url,
@@ -412,7 +423,14 @@ impl Controller {
         secret: &SecretOrConfigId,
         certificate: &str,
     ) -> Result<(), StepError> {
-        let result = self.acme(context, server).await?.renewal_info(certificate).await;
+        let result = match self.acme(context, server).await {
+            Ok(acme) => acme.renewal_info(certificate).await,
+            Err(error) => {
+                // The query stays due, so without a backoff every pass would contact the server again.
+                self.backoff_until = Instant::now() + SERVER_BACKOFF;
+                return Err(error);
+            }
+        };
         let (window, delay) = match &result {
             Ok(Some((window, delay))) => (Some(*window), *delay),
             Ok(None) | Err(_) => (None, RENEWAL_INFO_RETRY_DELAY),
@@ -473,9 +491,6 @@ impl Controller {
         }
         let progress = if is_final {
             self.propagated.remove(&order.id);
-            if let Some(acme) = &mut self.acme {
-                acme.forget(&order.progress.url);
-            }
             let refused = match &error {
                 StepError::OrderFailed(refusal) => Some(refusal.names.clone()),
                 StepError::Acme(error) if error.is_about_names() => Some(Names::new()),

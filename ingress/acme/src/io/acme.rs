@@ -66,6 +66,22 @@ impl AcmeError {
         matches!(self, AcmeError::Refused { .. }) && !self.has_kind(&["rateLimited", "serverInternal"])
     }
 
+    /// Whether the server may accept the order without `replaces`. A timeout or a network error does not
+    /// count: the order may have been placed, and a retry would place it twice.
+    fn may_be_about_replaces(&self) -> bool {
+        match self {
+            AcmeError::Refused { .. } => !self.has_kind(&["rateLimited"]) && !self.is_unknown_account(),
+            AcmeError::Failed { source, .. } => match source {
+                instant_acme::Error::Unsupported(_) => true,
+                // The server ignored the field. The library discards such an order, and has no type for this
+                // error.
+                instant_acme::Error::Other(error) => error.to_string().starts_with("replaces field mismatch"),
+                _ => false,
+            },
+            AcmeError::Http(_) | AcmeError::Account(_) => false,
+        }
+    }
+
     pub fn retry_at(&self) -> Option<i64> {
         match self {
             AcmeError::Refused { retry_at, .. } => *retry_at,
@@ -178,10 +194,8 @@ impl Acme {
         }
         let failed = self.error_mapper("order a certificate");
         let mut placed = self.account.new_order(&order).await.map_err(&failed);
-        // If the server refuses `replaces`, retry without it. Not every server supports renewal info (ARI),
-        // and no server lets a certificate be replaced twice.
-        let is_rate_limited = |error: &AcmeError| error.has_kind(&["rateLimited"]);
-        if replaces.is_some() && placed.as_ref().is_err_and(|error| !is_rate_limited(error)) {
+        // Not every server supports renewal info (ARI), and no server lets a certificate be replaced twice.
+        if replaces.is_some() && placed.as_ref().is_err_and(AcmeError::may_be_about_replaces) {
             let plain = NewOrder::new(&identifiers);
             placed = self.account.new_order(&plain).await.map_err(&failed);
         }
@@ -321,10 +335,10 @@ impl Acme {
         chain.and_then(|chain| chain.ok_or_else(missing)).map_err(failed)
     }
 
-    /// Drops the cached state of an order that has ended.
-    pub fn forget(&mut self, url: &str) {
-        self.orders.remove(url);
-        self.validating.remove(url);
+    /// Drops the cached state of the orders that have ended. `is_open` takes an order's URL.
+    pub fn retain_orders(&mut self, is_open: impl Fn(&str) -> bool) {
+        self.orders.retain(|url, _| is_open(url));
+        self.validating.retain(|url| is_open(url));
     }
 
     /// The server's suggested renewal window for a certificate, and the seconds until it should be queried
@@ -385,4 +399,114 @@ fn problem_text(problem: &Problem) -> String {
         text.push_str(&format!("; {subproblem}"));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use bytes::Bytes;
+    use hyper::{Request, Response};
+    use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+    use rcgen::{CertificateParams, KeyPair};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const URL: &str = "https://acme.test/directory";
+
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Fault {
+        NoRenewalInfo,
+        IgnoresReplaces,
+        /// The first order is refused with this problem type.
+        Refuses(&'static str),
+        /// The response to the first order is lost.
+        TimesOut,
+    }
+
+    struct FakeServer {
+        fault: Fault,
+        orders: Arc<AtomicUsize>,
+    }
+
+    impl HttpClient for FakeServer {
+        fn request(
+            &self,
+            request: Request<BodyWrapper<Bytes>>,
+        ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+            let (status, body): (u16, Value) = if request.uri().path() == "/order" {
+                let is_first = self.orders.fetch_add(1, Ordering::Relaxed) == 0;
+                match self.fault {
+                    Fault::TimesOut if is_first => {
+                        return Box::pin(std::future::ready(Err(Error::Other("timed out".into()))));
+                    }
+                    Fault::Refuses(kind) if is_first => (403, json!({"type": kind})),
+                    _ => (
+                        201,
+                        json!({"status": "pending", "authorizations": [], "finalize": URL}),
+                    ),
+                }
+            } else {
+                let directory = json!({
+                    "newNonce": URL,
+                    "newAccount": URL,
+                    "newOrder": "https://acme.test/order",
+                    "renewalInfo": (self.fault != Fault::NoRenewalInfo).then_some(URL),
+                });
+                (200, directory)
+            };
+            let response = Response::builder()
+                .status(status)
+                .header("replay-nonce", "nonce")
+                .header("location", "https://acme.test/order/1")
+                .body(body.to_string())
+                .unwrap();
+            Box::pin(std::future::ready(Ok(BytesResponse::from(response))))
+        }
+    }
+
+    async fn open(fake: FakeServer) -> Acme {
+        let key = KeyPair::generate().unwrap();
+        let root = CertificateParams::new(["acme.test".to_string()]).unwrap();
+        let server = Server {
+            url: URL.to_string(),
+            email: String::new(),
+            roots: Some(root.self_signed(&key).unwrap().pem().into()),
+        };
+        let key = URL_SAFE_NO_PAD.encode(key.serialize_der());
+        let stored = json!({"id": URL, "key_pkcs8": key, "directory": URL}).to_string();
+        let credentials: AccountCredentials = serde_json::from_str(&stored).unwrap();
+        let builder = Account::builder_with_http(Box::new(fake));
+        let account = builder.from_credentials(credentials).await.unwrap();
+        let http = Http::new(URL, server.roots.as_deref(), Clock::default()).unwrap();
+        Acme::new(&server, account, http)
+    }
+
+    #[tokio::test]
+    async fn order_is_retried_only_if_replaces_may_be_the_cause() {
+        let names = Names::from(["a.example.com".to_string()]);
+        for (fault, is_placed, requests) in [
+            (Fault::NoRenewalInfo, true, 1),
+            (Fault::IgnoresReplaces, true, 2),
+            (Fault::Refuses("alreadyReplaced"), true, 2),
+            (Fault::Refuses("rateLimited"), false, 1),
+            (Fault::Refuses("accountDoesNotExist"), false, 1),
+            (Fault::TimesOut, false, 1),
+        ] {
+            let orders = Arc::new(AtomicUsize::new(0));
+            let fake = FakeServer {
+                fault,
+                orders: Arc::clone(&orders),
+            };
+            let mut acme = open(fake).await;
+            let placed = acme.place_order(&names, Some("key.serial")).await;
+            assert_eq!(placed.is_ok(), is_placed, "{fault:?}: {placed:?}");
+            assert_eq!(orders.load(Ordering::Relaxed), requests, "{fault:?}");
+        }
+    }
 }
