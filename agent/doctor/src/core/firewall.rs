@@ -107,10 +107,10 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
         "the firewall closes {}, which the nodes of a swarm need to reach each other: {rule}",
         names.join(", ")
     );
-    let has_ufw = facts.saved.iter().any(|saved| saved.contains(":ufw-user-input "));
     let frontend = match name.as_str() {
         FIREWALLD => Frontend::Firewalld(zone(&table)),
-        _ if has_ufw => Frontend::Ufw,
+        // ufw's rules cannot override a drop in another table.
+        _ if table.contains_key("ufw-user-input") => Frontend::Ufw,
         "iptables" => Frontend::Iptables,
         table => Frontend::Nftables(table),
     };
@@ -316,6 +316,24 @@ mod tests {
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
         };
         assert!(!closes(check(&only_ssh)));
+    }
+
+    #[test]
+    fn ufw_is_not_suggested_for_other_tables() {
+        let chain = json!({"family": "inet", "table": "mine", "name": "input", "type": "filter", "hook": "input", "policy": "drop"});
+        let ruleset = json!({"nftables": [{"chain": chain}]});
+        // ufw allows this port.
+        let mut host = Facts {
+            ports: vec![("tcp", 22)],
+            ..facts(include_str!("recorded/ufw.txt"), ruleset)
+        };
+        let remedy = check_ports(&host).unwrap().remedy;
+        assert!(remedy.starts_with("add to table inet mine "), "{remedy}");
+
+        // The other variant of iptables drops the packet.
+        host.saved.push("*filter\n:INPUT DROP [0:0]\nCOMMIT".to_string());
+        let remedy = check_ports(&host).unwrap().remedy;
+        assert!(!remedy.contains("ufw"), "{remedy}");
     }
 
     #[test]

@@ -43,7 +43,7 @@ fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {
     object[key].as_str().unwrap_or_default()
 }
 
-/// Parses one rule. A verdict map yields one rule for each of its elements.
+/// Parses one rule. An anonymous verdict map yields one rule for each of its elements.
 fn parse_rule(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
     let mut match_result = RuleMatch::Yes;
     let rule = |match_result, action| Rule {
@@ -56,16 +56,21 @@ fn parse_rule(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> 
             return vec![rule(match_result, action)];
         }
         if let Some(map) = statement.get("vmap") {
+            if map["data"].is_string() {
+                // The elements of a named map are not looked up. Any of them may accept the packet.
+                let key_match = match_expr(&map["key"], "==", &map["data"], packet);
+                return vec![rule(match_result.min(key_match), Action::Accept)];
+            }
             let elements = map["data"]["set"].as_array().into_iter().flatten();
             let rules = elements.filter_map(|element| {
-                let element_match = match_expr(&map["key"], &element[0], packet);
+                let element_match = match_expr(&map["key"], "==", &element[0], packet);
                 Some(rule(match_result.min(element_match), verdict(&element[1])?))
             });
             return rules.collect();
         }
         let has_key = |kind: &str| !statement[kind].is_null();
         match_result = match_result.min(match statement.get("match") {
-            Some(test) => match_expr(&test["left"], &test["right"], packet).invert_if(test["op"] == "!="),
+            Some(test) => match_expr(&test["left"], str_field(test, "op"), &test["right"], packet),
             None if ["counter", "log", "comment"].into_iter().any(has_key) => RuleMatch::Yes,
             None => RuleMatch::Maybe,
         });
@@ -86,17 +91,42 @@ fn verdict(statement: &Value) -> Option<Action> {
     }
 }
 
-fn match_expr(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
+fn match_expr(left: &Value, operator: &str, right: &Value, packet: &Packet<'_>) -> RuleMatch {
+    // A field of another protocol, such as IPv6, never matches, whatever the operator.
+    let protocol = left["payload"]["protocol"].as_str();
+    if protocol.is_some_and(|protocol| !["ether", "ip", "th", packet.protocol].contains(&protocol)) {
+        return RuleMatch::No;
+    }
+    let port = u64::from(packet.port);
+    let bound = right.as_u64().filter(|_| left["payload"]["field"] == "dport");
+    match (operator, bound) {
+        ("==" | "in", _) => match_value(left, right, packet),
+        // `!` tests that none of the flags is set.
+        ("!=" | "!", _) => match_value(left, right, packet).invert_if(true),
+        ("<", Some(bound)) => RuleMatch::from_bool(port < bound),
+        ("<=", Some(bound)) => RuleMatch::from_bool(port <= bound),
+        (">", Some(bound)) => RuleMatch::from_bool(port > bound),
+        (">=", Some(bound)) => RuleMatch::from_bool(port >= bound),
+        _ => RuleMatch::Maybe,
+    }
+}
+
+/// Whether the packet's value for `left` equals `right`, or is one of its elements.
+fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
     if let Some(values) = right["set"].as_array().or(right.as_array()) {
-        let all = values.iter().map(|value| match_expr(left, value, packet));
+        let all = values.iter().map(|value| match_value(left, value, packet));
         return all.max().unwrap_or(RuleMatch::No);
     }
-    let protocol = str_field(&left["payload"], "protocol");
+    // An element with a comment wraps its value.
+    let right = right["elem"].get("val").unwrap_or(right);
+    // Named sets are not looked up, and the catch-all element depends on the other elements.
+    if right == "*" || right.as_str().is_some_and(|name| name.starts_with('@')) {
+        return RuleMatch::Maybe;
+    }
     let interface = |name: Option<&str>| match (right.as_str(), name) {
         (Some(pattern), Some(name)) => match_interface(pattern, name),
         _ => RuleMatch::No,
     };
-    let is_other_protocol = !["ether", "ip", "th", packet.protocol].contains(&protocol);
     match (
         left["meta"]["key"].as_str(),
         left["ct"]["key"].as_str(),
@@ -109,10 +139,7 @@ fn match_expr(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         (_, Some("state"), _) => RuleMatch::from_bool(right == "new"),
         // The packet has not been NATed.
         (_, Some("status"), _) => RuleMatch::No,
-        (_, _, Some("dport")) => RuleMatch::from_bool([packet.protocol, "th"].contains(&protocol))
-            .min(match_port(right, packet.port)),
-        // A field of another protocol, such as IPv6.
-        (_, _, Some(_)) if is_other_protocol => RuleMatch::No,
+        (_, _, Some("dport")) => match_port(right, packet.port),
         _ => RuleMatch::Maybe,
     }
 }
@@ -123,13 +150,14 @@ fn match_port(right: &Value, port: u16) -> RuleMatch {
     match (right.as_u64(), range[0].as_u64(), range[1].as_u64()) {
         (Some(number), _, _) => RuleMatch::from_bool(number == port),
         (_, Some(first), Some(last)) => RuleMatch::from_bool((first..=last).contains(&port)),
-        // The value is the name of a set, so the result is unknown.
         _ => RuleMatch::Maybe,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::core::firewall_verdict::dropped_by;
 
@@ -176,5 +204,97 @@ mod tests {
                 Some("the policy of chain input in nftables table inet filter")
             );
         }
+    }
+
+    const PACKET: Packet<'static> = Packet {
+        protocol: "tcp",
+        port: 2377,
+        from: "eth0",
+        to: None,
+    };
+
+    fn dport(protocol: &str) -> Value {
+        json!({"payload": {"protocol": protocol, "field": "dport"}})
+    }
+
+    /// Whether a rule with one condition matches `PACKET`.
+    fn matched(left: &Value, operator: &str, right: Value) -> RuleMatch {
+        let statements = json!([{"match": {"op": operator, "left": left, "right": right}}, {"accept": null}]);
+        parse_rule(&statements, "", &PACKET)[0].match_result
+    }
+
+    #[test]
+    fn operators_are_evaluated() {
+        for (operator, expected) in [
+            ("<", [false, false, true]),
+            ("<=", [false, true, true]),
+            (">", [true, false, false]),
+            (">=", [true, true, false]),
+            ("!=", [true, false, true]),
+        ] {
+            let found = [2376, 2377, 2378].map(|bound| matched(&dport("tcp"), operator, json!(bound)));
+            assert_eq!(found, expected.map(RuleMatch::from_bool), "{operator}");
+        }
+        let state = json!({"ct": {"key": "state"}});
+        assert_eq!(
+            matched(&state, "!", json!(["established", "related"])),
+            RuleMatch::Yes
+        );
+        let protocol = json!({"meta": {"key": "l4proto"}});
+        assert_eq!(matched(&protocol, ">", json!("icmp")), RuleMatch::Maybe);
+    }
+
+    #[test]
+    fn fields_of_other_protocols_never_match() {
+        for operator in ["==", "!=", ">"] {
+            assert_eq!(
+                matched(&dport("udp"), operator, json!(53)),
+                RuleMatch::No,
+                "{operator}"
+            );
+        }
+        let source = json!({"payload": {"protocol": "ip6", "field": "saddr"}});
+        assert_eq!(matched(&source, "!=", json!("::1")), RuleMatch::No);
+    }
+
+    #[test]
+    fn named_sets_may_match() {
+        for left in [
+            json!({"meta": {"key": "iifname"}}),
+            json!({"meta": {"key": "l4proto"}}),
+            json!({"ct": {"key": "state"}}),
+            dport("tcp"),
+        ] {
+            for operator in ["==", "!="] {
+                assert_eq!(
+                    matched(&left, operator, json!("@mine")),
+                    RuleMatch::Maybe,
+                    "{left} {operator}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn named_verdict_maps_may_accept() {
+        for (protocol, expected) in [("tcp", RuleMatch::Maybe), ("udp", RuleMatch::No)] {
+            let statements = json!([{"vmap": {"key": dport(protocol), "data": "@mine"}}]);
+            let rules = parse_rule(&statements, "", &PACKET);
+            assert_eq!(rules[0].match_result, expected);
+            assert_eq!(rules[0].action, Action::Accept);
+        }
+    }
+
+    #[test]
+    fn commented_and_catch_all_elements_can_match() {
+        let interface = json!({"meta": {"key": "iifname"}});
+        let commented = json!({"set": ["lo", {"elem": {"val": "eth0", "comment": "uplink"}}]});
+        assert_eq!(matched(&interface, "==", commented), RuleMatch::Yes);
+        let statements =
+            json!([{"vmap": {"key": {"ct": {"key": "state"}}, "data": {"set": [["*", {"accept": null}]]}}}]);
+        assert_eq!(
+            parse_rule(&statements, "", &PACKET)[0].match_result,
+            RuleMatch::Maybe
+        );
     }
 }
