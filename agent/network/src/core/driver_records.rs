@@ -77,11 +77,11 @@ pub struct LocalNetworkRecord {
     /// The network's id in the swarm.
     pub network_id: NetworkId,
     pub vni: u32,
-    /// The network's first subnet, in CIDR notation.
+    /// The network's first IPv4 subnet, in CIDR notation.
     pub subnet: String,
     pub gateway: Ipv4Addr,
     pub internal: bool,
-    /// The network's other subnets, in CIDR notation.
+    /// The network's other IPv4 subnets and all its IPv6 subnets, in CIDR notation.
     pub more_subnets: Vec<String>,
     /// The network's MTU option as the user wrote it.
     pub mtu: Option<String>,
@@ -189,7 +189,7 @@ impl DriverRecords {
         let gateway_v6: Option<Ipv6Addr> = pools_v6
             .peek()
             .and_then(|data| address_part(&data.gateway).parse().ok());
-        let pools = pools.chain(pools_v6.skip(1));
+        let pools = pools.chain(pools_v6);
         let (pool, gateway) = first.map_or(("", ""), |data| (data.pool.as_str(), data.gateway.as_str()));
         let subnet = |pool: &str| match pool.parse::<IpNet>() {
             Ok(subnet) => Ok(subnet.to_string()),

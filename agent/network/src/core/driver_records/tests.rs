@@ -188,6 +188,32 @@ fn subnets_of_a_network_are_neighbours() {
 }
 
 #[test]
+fn first_ipv6_subnet_is_a_neighbour_of_the_second() {
+    let mut request = create_network("n1", "4097", true);
+    let pool = |subnet: &str| driver_protocol::IpamData {
+        pool: subnet.to_string(),
+        gateway: String::new(),
+    };
+    request.ipv6_data = Some(vec![pool("fd00:1::/64"), pool("fd00:2::/64")]);
+    let mut records = DriverRecords::default();
+    records.create_network(&request).unwrap();
+    let items = Assignments::single(TaskAssignment {
+        networks: vec![NetworkAttachment {
+            network_id: "swarm-n1".into(),
+            addresses: vec!["10.0.1.3/24".parse().unwrap(), "fd00:2::3/64".parse().unwrap()],
+            aliases: Vec::new(),
+        }],
+        ..Default::default()
+    });
+    let mut request = create_endpoint("n1", "e1", "10.0.1.3/24");
+    request.interface.get_or_insert_default().address_ipv6 = "fd00:2::3/64".to_string();
+    records.create_endpoint(&items, &request).unwrap();
+    let response = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap().response;
+    let routes: Vec<&str> = response.static_routes.iter().map(|r| &*r.destination).collect();
+    assert_eq!(routes, ["fd00:1::/64", "169.254.1.53/32"]);
+}
+
+#[test]
 fn each_ipv6_endpoint_gets_a_default_route() {
     let mut records = DriverRecords::default();
     let mut items = Assignments::default();
