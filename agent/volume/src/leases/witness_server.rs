@@ -44,10 +44,12 @@ fn witnessed(assignments: &Assignments) -> impl Iterator<Item = &LeaseAssignment
 
 pub async fn run(context: &NodeContext, votes: VoteFile) {
     let mut desired = context.desired.clone();
+    // `wait_for` succeeds on a closed channel if the last value matches. `has_changed` fails on it.
     while desired
         .wait_for(|desired_state| witnessed(&desired_state.assignments).next().is_some())
         .await
         .is_ok()
+        && desired.has_changed().is_ok()
     {
         let served = tokio::select! {
             served = serve(context, &votes) => served,

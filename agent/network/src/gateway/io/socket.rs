@@ -48,10 +48,8 @@ pub async fn run(
     mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
     stats: watch::Sender<GatewayStats>,
 ) {
-    loop {
-        if config.wait_for(Option::is_some).await.is_err() {
-            return;
-        }
+    // `wait_for` succeeds on a closed channel if the last value matches. `has_changed` fails on it.
+    while config.wait_for(Option::is_some).await.is_ok() && config.has_changed().is_ok() {
         if let Err(error) = serve(&files, config.clone(), &stats).await {
             tracing::warn!(error = %chain(&error), "cannot send configuration changes to this node's gateway");
             sleep(RETRY_DELAY).await;
@@ -162,5 +160,20 @@ impl Client {
             self.stats.send_modify(|stats| stats.add(now, counted));
         }
         Ok(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn run_ends_when_the_sender_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = GatewayFiles::new(dir.path(), dir.path());
+        let (sender, config) = watch::channel(Some(Arc::<GatewayInput>::default()));
+        drop(sender);
+        let running = run(files, config, watch::Sender::default());
+        timeout(RETRY_DELAY, running).await.unwrap();
     }
 }
