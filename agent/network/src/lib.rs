@@ -119,7 +119,7 @@ pub struct Network {
     connectivity: watch::Receiver<Arc<connectivity::ConnectivityReport>>,
     gateway_counters: watch::Receiver<GatewayStats>,
     tunnel: watch::Receiver<tunnel::State>,
-    key_rotations: mpsc::Sender<oneshot::Sender<bool>>,
+    key_rotations: mpsc::Sender<tunnel::RotationRequest>,
     namespace: Arc<Namespace>,
     run_dir: PathBuf,
     keys: KeyFile,
@@ -219,12 +219,13 @@ impl Network {
     /// Starts a rotation of this node's WireGuard keys. Returns `false` if one is already in progress.
     ///
     /// # Errors
-    /// When the network has stopped.
+    /// When the network has stopped, or the new key cannot be saved.
     pub async fn rotate_keys(&self) -> Result<bool, NetworkError> {
         let (reply, response) = oneshot::channel();
         let sent = self.key_rotations.send(reply).await;
         sent.map_err(|_| NetworkError::Stopped)?;
-        response.await.map_err(|_| NetworkError::Stopped)
+        let started = response.await.map_err(|_| NetworkError::Stopped)?;
+        started.map_err(NetworkError::File)
     }
 
     /// The interfaces to which this node adds floating IPs when it takes them over.

@@ -11,7 +11,7 @@ use skep_ebpf_loader::Datapath;
 use skep_failover::{Probe, ProbeConfig};
 use skep_host::error_format::chain;
 use skep_host::io::memory;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -284,7 +284,7 @@ fn start_probes(
 /// The task that manages the WireGuard devices, with its channels.
 struct TunnelTask {
     state: watch::Receiver<tunnel::State>,
-    key_rotations: mpsc::Sender<oneshot::Sender<bool>>,
+    key_rotations: mpsc::Sender<tunnel::RotationRequest>,
     task: AbortOnDropHandle<()>,
 }
 

@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::FileError;
 use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 use skep_model::{Assignments, TunnelKey};
@@ -50,6 +51,10 @@ pub struct State {
     pub keys: Vec<TunnelKey>,
 }
 
+/// A request to rotate the key pair. The response is `false` while a rotation is in progress, and an error if
+/// the new key cannot be saved.
+pub type RotationRequest = oneshot::Sender<Result<bool, FileError>>;
+
 pub struct Setup {
     pub self_index: u32,
     pub context: DeviceContext,
@@ -59,8 +64,7 @@ pub struct Setup {
     pub mtu: watch::Receiver<u32>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub state: watch::Sender<State>,
-    /// Requests to rotate the key pair. The response is `false` while a rotation is in progress.
-    pub key_rotations: mpsc::Receiver<oneshot::Sender<bool>>,
+    pub key_rotations: mpsc::Receiver<RotationRequest>,
 }
 
 struct Tunnel {
@@ -102,7 +106,7 @@ pub async fn run(setup: Setup) {
         changed_at: Instant::now(),
     };
     // A rotation request gets its response only after the next update, which publishes the new key.
-    let mut rotation: Option<(oneshot::Sender<bool>, bool)> = None;
+    let mut rotation: Option<(RotationRequest, Result<bool, FileError>)> = None;
     loop {
         let pause = tunnel.reconcile().await;
         if let Some((reply, started)) = rotation.take()
@@ -116,7 +120,7 @@ pub async fn run(setup: Setup) {
             Ok(()) = setup.mtu.changed() => {}
             () = tunnel.devices.wait_for_exit() => {}
             Some(reply) = setup.key_rotations.recv() => {
-                rotation = Some((reply, tunnel.keys.start_rotation(&PrivateKey::generate(), now_s())));
+                rotation = Some((reply, tunnel.rotate_keys()));
             }
             () = sleep(pause) => {}
         }
@@ -126,6 +130,15 @@ pub async fn run(setup: Setup) {
 impl Tunnel {
     fn open(setup: &Setup) -> Result<(Option<Keys>, Devices), TunnelError> {
         Ok((setup.keys.load()?, Devices::open(&setup.context)?))
+    }
+
+    /// Starts a key rotation. Returns `false` if one is already in progress.
+    fn rotate_keys(&mut self) -> Result<bool, FileError> {
+        let started = start_and_save_rotation(&mut self.keys, &self.setup.keys)?;
+        if started {
+            self.saved = Some(self.keys.clone());
+        }
+        Ok(started)
     }
 
     /// Saves new keys before they are announced. If the write fails, the node keeps using the previously
@@ -290,10 +303,41 @@ impl Tunnel {
     }
 }
 
+/// Like [`Keys::start_rotation`], but changes `keys` only if the new ones are saved.
+fn start_and_save_rotation(keys: &mut Keys, file: &KeyFile) -> Result<bool, FileError> {
+    let mut rotated = keys.clone();
+    if !rotated.start_rotation(&PrivateKey::generate(), now_s()) {
+        return Ok(false);
+    }
+    file.save(&rotated)?;
+    *keys = rotated;
+    Ok(true)
+}
+
 fn now_s() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or(0)
 }
 
 fn problem_message(error: &TunnelError) -> String {
     format!("encrypted networks do not work on this node: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rotation_fails_if_the_new_key_cannot_be_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut keys = Keys::new(&PrivateKey::generate(), 0);
+        let not_a_directory = dir.path().join("file");
+        std::fs::write(&not_a_directory, "").unwrap();
+        start_and_save_rotation(&mut keys, &KeyFile::new(&not_a_directory)).unwrap_err();
+        assert_eq!(keys.pairs.len(), 1);
+
+        let file = KeyFile::new(dir.path());
+        assert!(start_and_save_rotation(&mut keys, &file).unwrap());
+        assert!(!start_and_save_rotation(&mut keys, &file).unwrap());
+        assert_eq!(file.load().unwrap(), Some(keys));
+    }
 }

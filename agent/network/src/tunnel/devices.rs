@@ -68,10 +68,26 @@ enum Backend {
         node: Links,
     },
     Userspace {
-        /// The time of the last response from any `skep tunnel` process.
-        last_response: Instant,
+        last_responses: LastResponses,
         died: Arc<Notify>,
     },
+}
+
+/// When each slot's `skep tunnel` process last responded.
+struct LastResponses([Instant; 2]);
+
+impl LastResponses {
+    fn new() -> Self {
+        Self([Instant::now(); 2])
+    }
+
+    fn record(&mut self, slot: u32) {
+        self.0[(slot & 1) as usize] = Instant::now();
+    }
+
+    fn is_overdue(&self, slot: u32) -> bool {
+        self.0[(slot & 1) as usize].elapsed() > UNRESPONSIVE_TIMEOUT
+    }
 }
 
 impl Devices {
@@ -85,7 +101,7 @@ impl Devices {
             Backend::Kernel { node: Links::open()? }
         } else {
             Backend::Userspace {
-                last_response: Instant::now(),
+                last_responses: LastResponses::new(),
                 died: Arc::default(),
             }
         };
@@ -123,15 +139,13 @@ impl Devices {
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
                 status => status.map(Some).map_err(TunnelError::Kernel),
             },
-            Backend::Userspace { last_response, .. } => {
+            Backend::Userspace { last_responses, .. } => {
                 match control_socket::get(&socket_path(&self.context.run_dir, slot)).await {
                     Ok(status) => {
-                        *last_response = Instant::now();
+                        last_responses.record(slot);
                         Ok(Some(status))
                     }
-                    Err(error) if is_gone(&error) || last_response.elapsed() > UNRESPONSIVE_TIMEOUT => {
-                        Ok(None)
-                    }
+                    Err(error) if is_gone(&error) || last_responses.is_overdue(slot) => Ok(None),
                     Err(error) => Err(TunnelError::Control(error)),
                 }
             }
@@ -174,9 +188,9 @@ impl Devices {
                 let status = self.context.namespace.run(|| kernel::get(&device_name(slot)))?;
                 status.map_err(TunnelError::Kernel)
             }
-            Backend::Userspace { last_response, died } => {
+            Backend::Userspace { last_responses, died } => {
                 let status = start_process(&self.context, slot, deadline, died.clone()).await?;
-                *last_response = Instant::now();
+                last_responses.record(slot);
                 Ok(status)
             }
         }
@@ -279,4 +293,19 @@ async fn stop_process(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
 pub async fn stop_all_processes(run_dir: &Path) -> Result<(), TunnelError> {
     stop_process(run_dir, 0).await?;
     stop_process(run_dir, 1).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_of_one_process_do_not_hide_a_hung_one() {
+        let mut last_responses = LastResponses::new();
+        assert!(!last_responses.is_overdue(1));
+        sleep(UNRESPONSIVE_TIMEOUT + POLL_INTERVAL).await;
+        last_responses.record(0);
+        assert!(!last_responses.is_overdue(0));
+        assert!(last_responses.is_overdue(1));
+    }
 }
