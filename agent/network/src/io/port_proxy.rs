@@ -2,16 +2,21 @@
 //! Swarm. The data plane and the firewall enforce allow lists before a packet gets here.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::cmsg_space;
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6, recvmsg, sendmsg, setsockopt, sockopt,
+};
 use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_common::{accept, chain};
 use skep_ebpf_loader::Protocol;
 use socket2::{SockRef, Socket};
-use tokio::io::copy_bidirectional;
+use tokio::io::{Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -60,6 +65,36 @@ impl Target {
     }
 }
 
+/// A UDP client and the address that it dialed. The client drops replies from any other address.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Flow {
+    client: SocketAddrV6,
+    /// If unspecified, the route chooses the address.
+    local: Ipv6Addr,
+    /// The interface of a link-local `local`. Otherwise 0, so that the route chooses the interface.
+    ifindex: u32,
+}
+
+impl Flow {
+    fn new(client: SocketAddrV6, destination: libc::in6_pktinfo) -> Self {
+        let dialed = Ipv6Addr::from(destination.ipi6_addr.s6_addr);
+        Self {
+            client,
+            // A multicast address cannot be a source.
+            local: if dialed.is_multicast() {
+                Ipv6Addr::UNSPECIFIED
+            } else {
+                dialed
+            },
+            ifindex: if dialed.is_unicast_link_local() {
+                destination.ipi6_ifindex
+            } else {
+                0
+            },
+        }
+    }
+}
+
 impl Proxy {
     pub fn new(aliases: watch::Receiver<Aliases>) -> Self {
         Self {
@@ -69,10 +104,10 @@ impl Proxy {
         }
     }
 
-    /// Serves a non-blocking socket until the returned handle is dropped.
+    /// Serves a non-blocking IPv6 socket until the returned handle is dropped.
     ///
     /// # Errors
-    /// When the runtime cannot register the socket.
+    /// When the socket cannot be configured, or the runtime cannot register it.
     pub fn spawn(
         &self,
         socket: Socket,
@@ -91,6 +126,7 @@ impl Proxy {
                 tokio::spawn(serve_tcp(listener, target, self.connections.clone()))
             }
             Protocol::Udp => {
+                setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
                 let socket = Arc::new(UdpSocket::from_std(socket.into())?);
                 tokio::spawn(serve_udp(socket, target, self.flows.clone()))
             }
@@ -121,37 +157,38 @@ async fn proxy_tcp(mut client: TcpStream, target: Target) -> io::Result<()> {
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, target: Target, limiter: FairLimiter) {
-    let mut queues: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
+    let mut queues: HashMap<Flow, mpsc::Sender<Vec<u8>>> = HashMap::new();
     let mut flows = JoinSet::new();
     loop {
         let received = tokio::select! {
             biased;
-            Some(Ok(client)) = flows.join_next() => {
-                queues.remove(&client);
+            Some(Ok(flow)) = flows.join_next() => {
+                queues.remove(&flow);
                 continue;
             }
-            received = receive(&socket) => received,
+            received = socket.async_io(Interest::READABLE, || try_receive_from_client(&socket)) => received,
         };
-        let (datagram, client) = match received {
+        let (datagram, flow) = match received {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(error = %chain(&error), "cannot receive on a proxied port");
                 continue;
             }
         };
-        let queue = queues.entry(client).or_insert_with(|| {
+        let client = SocketAddr::V6(flow.client);
+        let queue = queues.entry(flow).or_insert_with(|| {
             let (queue, datagrams) = mpsc::channel(UDP_QUEUE_SIZE);
             let permit = limiter.acquire(client.ip());
             let socket = socket.clone();
             let target = target.clone();
             flows.spawn(async move {
                 if let Some(Err(error)) = permit
-                    .run_until_evicted(proxy_udp(&socket, client, datagrams, target, &permit))
+                    .run_until_evicted(proxy_udp(&socket, flow, datagrams, target, &permit))
                     .await
                 {
                     tracing::debug!(error = %chain(&error), %client, "a proxied UDP flow failed");
                 }
-                client
+                flow
             });
             queue
         });
@@ -163,7 +200,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target, limiter: FairLimiter)
 
 async fn proxy_udp(
     socket: &UdpSocket,
-    client: SocketAddr,
+    flow: Flow,
     mut datagrams: mpsc::Receiver<Vec<u8>>,
     target: Target,
     permit: &FairPermit,
@@ -173,19 +210,93 @@ async fn proxy_udp(
     loop {
         tokio::select! {
             Some(datagram) = datagrams.recv() => container.send(&datagram).await?,
-            reply = receive(&container) => socket.send_to(&reply?.0, client).await?,
+            reply = receive(&container) => send_to_client(socket, &reply?, flow).await?,
             () = sleep(UDP_IDLE_TIMEOUT) => return Ok(()),
         };
         permit.renew();
     }
 }
 
+/// Receives a datagram without waiting.
+fn try_receive_from_client(socket: &UdpSocket) -> io::Result<(Vec<u8>, Flow)> {
+    let mut datagram = vec![0; MAX_DATAGRAM_SIZE];
+    let mut buffers = [IoSliceMut::new(&mut datagram)];
+    let mut control = cmsg_space!(libc::in6_pktinfo);
+    let flags = MsgFlags::empty();
+    let message = recvmsg::<SockaddrIn6>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
+    let destination = message.cmsgs()?.find_map(|part| match part {
+        ControlMessageOwned::Ipv6PacketInfo(destination) => Some(destination),
+        _ => None,
+    });
+    let (Some(client), Some(destination)) = (message.address, destination) else {
+        return Err(io::Error::other("the datagram's addresses are unknown"));
+    };
+    let length = message.bytes;
+    datagram.truncate(length);
+    datagram.shrink_to_fit();
+    Ok((datagram, Flow::new(client.into(), destination)))
+}
+
+async fn send_to_client(socket: &UdpSocket, datagram: &[u8], flow: Flow) -> io::Result<usize> {
+    let client = SockaddrIn6::from(flow.client);
+    let source = libc::in6_pktinfo {
+        ipi6_addr: libc::in6_addr {
+            s6_addr: flow.local.octets(),
+        },
+        ipi6_ifindex: flow.ifindex,
+    };
+    let send = || {
+        let buffers = [IoSlice::new(datagram)];
+        let control = [ControlMessage::Ipv6PacketInfo(&source)];
+        let flags = MsgFlags::empty();
+        sendmsg(socket.as_raw_fd(), &buffers, &control, flags, Some(&client)).map_err(io::Error::from)
+    };
+    socket.async_io(Interest::WRITABLE, send).await
+}
+
 /// Receives a datagram. No buffer is allocated while waiting, because a container may publish thousands of
 /// ports.
-async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
+async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     socket.peek_sender().await?;
     let mut datagram = Vec::with_capacity(MAX_DATAGRAM_SIZE);
-    let (_, sender) = socket.recv_buf_from(&mut datagram).await?;
+    socket.recv_buf_from(&mut datagram).await?;
     datagram.shrink_to_fit();
-    Ok((datagram, sender))
+    Ok(datagram)
+}
+
+#[cfg(test)]
+mod tests {
+    use socket2::{Domain, Type};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn udp_reply_comes_from_the_dialed_address() {
+        let localhost = Ipv4Addr::LOCALHOST;
+        let container = UdpSocket::bind((localhost, 0)).await.unwrap();
+        let container_port = container.local_addr().unwrap().port();
+        // The loopback has only one IPv6 address, so the test dials IPv4 addresses of a dual-stack socket.
+        let socket = Socket::new(Domain::IPV6, Type::DGRAM.nonblocking(), None).unwrap();
+        socket.set_only_v6(false).unwrap();
+        let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+        socket.bind(&wildcard.into()).unwrap();
+        let port = socket.local_addr().unwrap().as_socket().unwrap().port();
+        let (_sender, aliases) = watch::channel(Aliases::from([(localhost, localhost)]));
+        let proxy = Proxy::new(aliases);
+        let _serving = proxy
+            .spawn(socket, Protocol::Udp, localhost, container_port)
+            .unwrap();
+
+        let client = UdpSocket::bind((localhost, 0)).await.unwrap();
+        let mut buffer = [0; 16];
+        for host in [8, 9] {
+            let dialed = SocketAddr::from((Ipv4Addr::new(127, 0, 0, host), port));
+            client.send_to(b"ping", dialed).await.unwrap();
+            let (length, sender) = container.recv_from(&mut buffer).await.unwrap();
+            container.send_to(&buffer[..length], sender).await.unwrap();
+            let (length, source) = client.recv_from(&mut buffer).await.unwrap();
+            assert_eq!(&buffer[..length], b"ping");
+            assert_eq!(source, dialed);
+        }
+    }
 }
