@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_common::blocking::in_place;
 use skep_dns::ExternalServer;
 use skep_dns::external_server::{BindError, try_ports};
 use skep_gateway::core::table::{State, Table};
@@ -24,7 +23,8 @@ use self::certificates::Certificates;
 use crate::core::dns_rate_limit::script;
 use crate::core::dns_zones::{ZoneInputs, shared_addresses, zones};
 use crate::core::problems::Problems;
-use crate::io::{nft, port_owner};
+use crate::io::nft;
+use crate::io::port_owner::PortOwners;
 
 pub struct ZoneServer {
     identity: watch::Receiver<Identity>,
@@ -36,6 +36,8 @@ pub struct ZoneServer {
     routes: Option<Table>,
     /// The nft script of the rate limits that are currently installed; empty if their state is unknown.
     rate_limit_script: String,
+    /// The processes that keep the server from binding its ports.
+    port_owners: PortOwners,
 }
 
 impl ZoneServer {
@@ -47,6 +49,7 @@ impl ZoneServer {
             addresses: BTreeSet::new(),
             routes: None,
             rate_limit_script: String::new(),
+            port_owners: PortOwners::default(),
         }
     }
 
@@ -111,6 +114,7 @@ impl ZoneServer {
             server.update(self.addresses.clone(), zones(&inputs));
             problems.extend(bind_errors(
                 server.status().borrow().bind_errors.iter().map(Arc::as_ref),
+                &mut self.port_owners,
             ));
         }
     }
@@ -131,17 +135,18 @@ impl ZoneServer {
     /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be
     /// bound. If no server runs, this function tries to bind the ports as a test.
     pub fn listeners(&self) -> ZoneServerStatus {
+        let mut owners = PortOwners::default();
         match &self.server {
             Some(server) => {
                 let status = server.status().borrow().clone();
                 ZoneServerStatus {
                     addresses: status.addresses.into_iter().collect(),
-                    errors: bind_errors(status.bind_errors.iter().map(Arc::as_ref)),
+                    errors: bind_errors(status.bind_errors.iter().map(Arc::as_ref), &mut owners),
                 }
             }
             None => ZoneServerStatus {
                 addresses: Vec::new(),
-                errors: bind_errors(try_ports(&self.addresses).iter()),
+                errors: bind_errors(try_ports(&self.addresses).iter(), &mut owners),
             },
         }
     }
@@ -191,7 +196,7 @@ impl ZoneServer {
 }
 
 /// Returns a message for each port that cannot be bound. The message names the process that uses the port.
-fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
+fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>, owners: &mut PortOwners) -> Vec<String> {
     let describe = |busy: &BindError| {
         let BindError {
             address,
@@ -203,7 +208,7 @@ fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
         if source.kind() != std::io::ErrorKind::AddrInUse {
             return format!("DNS cannot listen on {endpoint}: {}", chain(source));
         }
-        let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
+        let owner = match owners.find(*address, *port, transport) {
             // A port that the agent itself has bound is reserved for a published service.
             Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
             Some((name, pid)) => format!("{name} (pid {pid})"),

@@ -18,7 +18,7 @@ use crate::core::driver_records::EndpointRecord;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
 use crate::core::published_ports::{Port, protocol_name};
-use crate::io::port_owner;
+use crate::io::port_owner::PortOwners;
 use crate::io::port_proxy::Proxy;
 use crate::io::resolv_conf::{DNS_PORT, STUB_RESOLVER};
 
@@ -46,6 +46,8 @@ struct Reservation {
 pub struct HostPorts {
     proxy: Proxy,
     reserved: BTreeMap<PortRecord, Reservation>,
+    /// The processes that keep [`Self::restore`] from binding ports.
+    owners: PortOwners,
 }
 
 /// The ports that a container requests, and the ports that it must avoid.
@@ -62,6 +64,7 @@ impl HostPorts {
         Self {
             proxy,
             reserved: BTreeMap::new(),
+            owners: PortOwners::default(),
         }
     }
 
@@ -107,7 +110,9 @@ impl HostPorts {
             match self.bind_all(request, &records, retries).await {
                 Ok(reserved) => return Ok(reserved),
                 Err((_, error)) if !is_fixed && error.kind() == ErrorKind::AddrInUse => {}
-                Err((record, error)) => return Err(describe_bind_error(&record, &error)),
+                Err((record, error)) => {
+                    return Err(describe_bind_error(&record, &error, &mut PortOwners::default()));
+                }
             }
         }
         Err("all ports of the range are in use".to_string())
@@ -166,7 +171,7 @@ impl HostPorts {
                         "the container at {} publishes port {}, but cannot reserve it: {}",
                         endpoint.address,
                         record.port(),
-                        describe_bind_error(record, &error)
+                        describe_bind_error(record, &error, &mut self.owners)
                     )),
                 }
             }
@@ -234,13 +239,13 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
 
 /// Formats a bind error in Docker's wording. "address already in use" must be lower case, because the task
 /// reconciler treats "Address already in use" as an IP address conflict, and would retry silently.
-fn describe_bind_error(record: &PortRecord, error: &io::Error) -> String {
+fn describe_bind_error(record: &PortRecord, error: &io::Error, owners: &mut PortOwners) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);
     if error.kind() != ErrorKind::AddrInUse {
         return format!("bind {protocol} {address}: {error}");
     }
-    let owner = port_owner::find(record.host_ip, record.host_port, protocol);
+    let owner = owners.find(record.host_ip, record.host_port, protocol);
     let owner = owner
         .map(|(name, pid)| format!(" by {name} (pid {pid})"))
         .unwrap_or_default();

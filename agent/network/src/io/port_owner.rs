@@ -1,12 +1,48 @@
 //! Searches procfs for the process that has bound a port on this node.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
+use std::time::Duration;
 
-/// Returns the name and pid of the process that has bound the port. Returns `None` if the process has exited
-/// or is in another pid namespace. `transport` is `tcp` or `udp`.
-pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)> {
+use skep_common::blocking::in_place;
+use tokio::time::Instant;
+
+/// How long the result of a search is reused.
+const CACHE_TTL: Duration = Duration::from_secs(30);
+
+/// The name and pid of a process.
+type Owner = (String, u32);
+
+/// Caches the owners of ports. A search reads the file descriptors of all processes, which is too slow to
+/// repeat at each update of the network while a conflict lasts.
+#[derive(Debug, Default)]
+pub struct PortOwners {
+    searches: BTreeMap<(IpAddr, u16, String), Search>,
+}
+
+#[derive(Debug)]
+struct Search {
+    owner: Option<Owner>,
+    at: Instant,
+}
+
+impl PortOwners {
+    /// Returns the process that has bound the port. Returns `None` if the process has exited or is in another
+    /// pid namespace. `transport` is `tcp` or `udp`.
+    pub fn find(&mut self, address: IpAddr, port: u16, transport: &str) -> Option<Owner> {
+        self.searches.retain(|_, search| search.at.elapsed() < CACHE_TTL);
+        let entry = self.searches.entry((address, port, transport.to_string()));
+        let search = entry.or_insert_with(|| Search {
+            owner: in_place(|| find(address, port, transport)),
+            at: Instant::now(),
+        });
+        search.owner.clone()
+    }
+}
+
+fn find(address: IpAddr, port: u16, transport: &str) -> Option<Owner> {
     let tables = [transport.to_string(), format!("{transport}6")];
     // Unreadable files are skipped, because a kernel without IPv6 has no `tcp6` or `udp6`.
     let tables = tables
@@ -63,6 +99,21 @@ mod tests {
     use std::net::{TcpListener, UdpSocket};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn search_is_repeated_only_after_the_ttl() {
+        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let socket = UdpSocket::bind((address, 0)).unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let mut owners = PortOwners::default();
+        let owner = owners.find(address, port, "udp");
+        assert!(owner.is_some());
+        // A search skips connected sockets.
+        socket.connect((address, port)).unwrap();
+        assert_eq!(owners.find(address, port, "udp"), owner);
+        tokio::time::advance(CACHE_TTL).await;
+        assert_eq!(owners.find(address, port, "udp"), None);
+    }
 
     #[test]
     fn this_process_is_found() {
