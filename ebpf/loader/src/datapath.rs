@@ -213,10 +213,10 @@ impl Datapath {
         report.removed += self.prune_policy(&desired, &egress_networks)?;
         report.written += self.maps.local_addresses.add(&local)?;
         self.maps.set_metrics_port(tables.metrics_port)?;
-        self.publish(tables, &mut report)?;
+        let ports = self.publish(tables, &mut report)?;
         self.sync_attachments(tables, &mut report)?;
         report.sockets = self.attach_sockets();
-        report.removed += self.withdraw(tables)?;
+        report.removed += self.withdraw(&ports)?;
         report.removed += self.maps.local_addresses.prune(&local)?;
         report.removed += self.prune(&desired)?;
         self.remove_other_layouts();

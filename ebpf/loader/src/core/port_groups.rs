@@ -103,7 +103,7 @@ fn group<'a>(ports: &[KeyedPort<'a>]) -> Option<Group<'a>> {
 }
 
 /// All ports with their map keys, for both address families.
-pub fn keyed_ports(tables: &Tables) -> Vec<KeyedPort<'_>> {
+fn keyed_ports(tables: &Tables) -> Vec<KeyedPort<'_>> {
     let placeholders = placeholders(&tables.ingress);
     let v4 = tables
         .published

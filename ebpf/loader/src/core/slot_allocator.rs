@@ -93,9 +93,11 @@ impl<'a> SlotAllocator<'a> {
         Some(Slot::New(base))
     }
 
-    /// Forgets the list at `base`, which the caller will overwrite.
-    pub fn forget_list(&mut self, base: u32) {
-        self.written.lists.retain(|_, other| *other != base);
+    /// Forgets the list of `length` tasks at `base`, which the caller will overwrite. An empty list occupies
+    /// no slot, so another list may have the same base.
+    pub fn forget_list(&mut self, base: u32, length: u32) {
+        let lists = &mut self.written.lists;
+        lists.retain(|list, other| (*other, list.len() as u32) != (base, length));
     }
 
     /// Finds or allocates the slots for a lookup table. Returns `None` if the service gets no table. The eBPF
@@ -124,4 +126,31 @@ fn choose<'a>(groups: &'a [Group<'_>], written: &ArrayContents) -> BTreeSet<&'a 
         rows <= MAX_ROWS_IN_USE
     };
     all.into_iter().take_while(fits).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_ebpf_common::Address;
+
+    use super::*;
+
+    #[test]
+    fn forgetting_an_empty_list_keeps_the_list_at_its_base() {
+        let tasks = [TaskValue {
+            task_hash: 1,
+            address: Address::default(),
+            node: 1,
+            flags: 0,
+            since: 0,
+            until: TaskValue::CURRENT,
+        }];
+        let mut slots = SlotAllocator::new(ArrayContents::default(), std::iter::empty(), &[]);
+        let Some(Slot::New(base)) = slots.list(&tasks) else {
+            panic!("the list got no new slot");
+        };
+        slots.forget_list(base, 0);
+        assert_eq!(slots.list(&tasks), Some(Slot::Existing(base)));
+        slots.forget_list(base, 1);
+        assert!(slots.written.lists().is_empty());
+    }
 }

@@ -11,7 +11,7 @@ use skep_ebpf_common::{
 };
 
 use super::{Datapath, DatapathError};
-use crate::core::port_groups::{Group, KeyedPort, PublishError, groups, keyed_ports};
+use crate::core::port_groups::{Group, KeyedPort, PublishError, groups};
 use crate::core::slot_allocator::{Slot, SlotAllocator};
 use crate::core::{backend_rows, task_history};
 use crate::tables::{SyncReport, Tables};
@@ -27,8 +27,14 @@ struct GroupLocation {
 }
 
 impl Datapath {
-    /// Writes the published ports. A packet sees either the old or the new tasks of a port.
-    pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
+    /// Writes the published ports. A packet sees either the old or the new tasks of a port. Returns the keys
+    /// that [`Self::withdraw`] must keep. A port that [`groups`] refuses is not among them, because its old
+    /// entry would keep removed tasks.
+    pub(super) fn publish(
+        &mut self,
+        tables: &Tables,
+        report: &mut SyncReport,
+    ) -> Result<BTreeSet<PublishedKey>, DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
         // Take the cached contents of the arrays. If this sync fails, the cache stays empty, and the next
@@ -50,7 +56,8 @@ impl Datapath {
             }
         }
         self.written = slots.written;
-        Ok(())
+        let ports = groups.iter().flat_map(|group| &group.ports);
+        Ok(ports.map(|(key, _)| *key).collect())
     }
 
     /// Merges each group's desired tasks into its current task list, so that the list keeps its history of
@@ -135,7 +142,7 @@ impl Datapath {
         tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
         tasks.truncate(length as usize);
         tasks.sort_unstable();
-        slots.forget_list(tasks_base);
+        slots.forget_list(tasks_base, length);
         self.maps.tasks.write(tasks_base, &tasks)?;
         if tasks.len() < group.ranked.candidates.len() {
             let reason = PublishError::TaskTableFull(tasks.len()).to_string();
@@ -207,9 +214,8 @@ impl Datapath {
         Ok(())
     }
 
-    /// Removes the ports that are not in `tables`, and the unused allow lists. Returns the number of ports.
-    pub(super) fn withdraw(&mut self, tables: &Tables) -> Result<usize, DatapathError> {
-        let desired: BTreeSet<PublishedKey> = keyed_ports(tables).into_iter().map(|(key, _)| key).collect();
+    /// Removes the ports that are not in `desired`, and the unused allow lists. Returns the number of ports.
+    pub(super) fn withdraw(&mut self, desired: &BTreeSet<PublishedKey>) -> Result<usize, DatapathError> {
         let actual = self.maps.published.actual.keys();
         let gone: Vec<PublishedKey> = actual.filter(|key| !desired.contains(key)).copied().collect();
         for key in &gone {

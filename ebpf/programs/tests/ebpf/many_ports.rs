@@ -244,6 +244,16 @@ fn an_update_in_a_full_table_keeps_no_task_that_is_gone(lab: &mut Lab) {
     assert_eq!([1, 2].map(|port| chosen(lab, SOURCE, port)), [Some(4), Some(2)]);
 }
 
+fn a_port_that_becomes_refused_is_withdrawn(lab: &mut Lab) {
+    lab.tables.published = vec![service(FIRST, 0, 2)];
+    sync(lab);
+    assert!(chosen(lab, SOURCE, FIRST).is_some());
+    lab.tables.published[0].algorithm += 1;
+    let refused = lab.sync().remove(0).refused;
+    assert!(matches!(&refused[..], [(FIRST, _)]), "{refused:?}");
+    assert_eq!(chosen(lab, SOURCE, FIRST), None);
+}
+
 #[test]
 fn ten_thousand_ports_are_served_and_updated() {
     let mut lab = lab();
@@ -251,4 +261,5 @@ fn ten_thousand_ports_are_served_and_updated() {
     in_as_many_services(&mut lab);
     computed_rows_are_those_of_tables(&mut lab);
     an_update_in_a_full_table_keeps_no_task_that_is_gone(&mut lab);
+    a_port_that_becomes_refused_is_withdrawn(&mut lab);
 }

@@ -224,7 +224,7 @@ fn a_flow_older_than_the_table_finds_its_task() {
     let flows = lab.nodes[0]
         .with(|d| d.flow_tables()?.established_to(INGRESS, IpAddr::V4(ingress(10))))
         .expect("flows");
-    assert_eq!(flows, 0, "closed connections are no reason to wait");
+    assert_eq!(flows, 0, "closed connections are not a reason to wait");
     let later = Datapath::now().expect("a clock") + Duration::from_secs(90);
     let report = lab.nodes[0]
         .with(|d| d.flow_tables()?.collect(later))

@@ -62,7 +62,7 @@ pub fn serve(space: &NetNs, port: u16, name: &str) {
             let Ok(mut stream) = stream else { return };
             let peer = stream.peer_addr().map(|a| a.ip().to_canonical().to_string());
             let peer = peer.unwrap_or_default();
-            // A client that has disconnected is no error.
+            // A client that has disconnected is not an error.
             if stream.write_all(format!("{name} {peer}").as_bytes()).is_err() {
                 continue;
             }
