@@ -7,10 +7,10 @@
 //! even if that call sends to another host.
 
 use std::io::{ErrorKind, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 use skep_common::chain;
 use skep_ebpf_common::ECHO_PAYLOAD;
 use tracing::debug;
@@ -29,8 +29,9 @@ impl EchoSocket {
         let socket = UdpSocket::bind((address, 0))?;
         socket.set_nonblocking(true)?;
         send_buffer::enlarge(&socket)?;
-        if address.is_ipv4() {
-            setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?;
+        match address {
+            IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?,
+            IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true)?,
         }
         Ok(Self { socket })
     }
@@ -67,10 +68,10 @@ impl EchoSocket {
         for _ in 0..BATCH {
             let mut byte = [0];
             let mut iov = [IoSliceMut::new(&mut byte)];
-            let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in);
+            let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6);
             let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
             let received =
-                recvmsg::<SockaddrIn>(self.socket.as_raw_fd(), &mut iov, Some(&mut control), flags);
+                recvmsg::<SockaddrStorage>(self.socket.as_raw_fd(), &mut iov, Some(&mut control), flags);
             let message = match received {
                 Ok(message) => message,
                 Err(errno) => {
@@ -82,31 +83,50 @@ impl EchoSocket {
                 }
             };
             // The address is the echo packet's destination.
-            let Some(to) = message.address else { continue };
+            let Some(to) = message.address.as_ref().and_then(socket_address) else {
+                continue;
+            };
             let is_refusal = message.cmsgs().is_ok_and(|mut all| {
                 all.any(|cmsg| {
                     matches!(cmsg, ControlMessageOwned::Ipv4RecvErr(error, _)
+                        | ControlMessageOwned::Ipv6RecvErr(error, _)
                         if error.ee_errno == libc::ECONNREFUSED as u32)
                 })
             });
             if is_refusal {
-                refused.push(SocketAddrV4::new(to.ip(), to.port()).into());
+                refused.push(to);
             }
         }
         refused
     }
 }
 
+fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().copied().map(SocketAddr::from);
+    let v6 = address.as_sockaddr_in6().copied().map(SocketAddr::from);
+    v4.or(v6)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
     use std::time::Duration;
 
     use super::*;
 
     #[test]
     fn port_unreachable_counts_as_a_reply() {
-        let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
-        let agent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        check_port_unreachable(Ipv4Addr::LOCALHOST.into());
+    }
+
+    #[test]
+    fn icmpv6_port_unreachable_counts_as_a_reply() {
+        check_port_unreachable(Ipv6Addr::LOCALHOST.into());
+    }
+
+    fn check_port_unreachable(loopback: IpAddr) {
+        let echo_socket = EchoSocket::bind(loopback).unwrap();
+        let agent = UdpSocket::bind((loopback, 0)).unwrap();
         let here = agent.local_addr().unwrap();
         echo_socket.send(here);
         std::thread::sleep(Duration::from_millis(50));
