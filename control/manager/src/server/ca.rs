@@ -5,9 +5,12 @@
 //! A certificate is built from the node's record in the swarm's state, and contains the Raft index of that
 //! state. So a new node must be added to the state before it can get a certificate.
 
+use std::time::Duration;
+
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::{authorization, root_ca};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::authorization::caller_claims;
@@ -18,6 +21,10 @@ use crate::ca::token_auth::{TokenGrant, awaited_node};
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::ca_server::Ca;
 use crate::rpc::wire::*;
+
+/// How long `GetRoot` waits to catch up. It must respond within the timeout of a ping (`rpc/client/ping.rs`),
+/// even without a quorum.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn signing_status(error: AuthorityError) -> Status {
     match error {
@@ -91,6 +98,13 @@ impl ServerState {
 #[tonic::async_trait]
 impl Ca for ServerState {
     async fn get_root(&self, _request: Request<()>) -> Result<Response<GetRootResponse>, Status> {
+        // The rotation may have finished already, and the caller's token then names the new root.
+        if self.cluster()?.root_rotation.is_some() {
+            let caught_up = timeout(CATCH_UP_TIMEOUT, self.proposer.barrier()).await;
+            if !matches!(caught_up, Ok(Ok(()))) {
+                tracing::debug!("respond with a root certificate that may be out of date");
+            }
+        }
         let root_pem = self.cluster()?.root_ca_cert.clone();
         Ok(Response::new(GetRootResponse { root_pem }))
     }
@@ -100,7 +114,10 @@ impl Ca for ServerState {
         let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
         // Cheap checks first: anybody may call this.
         let digest = token::parse(&request.token).map_err(|_| invalid())?;
-        if digest != token::root_digest(&self.cluster()?.root_ca_cert) {
+        // A rotation's new root passes too, because this manager may not know that the rotation has finished.
+        let known = self.cluster()?;
+        let roots = [known.root_ca_cert.as_str(), root_ca::signing(&known)];
+        if !roots.map(token::root_digest).contains(&digest) {
             return Err(invalid());
         }
         // Catch up first, so that a lagging manager does not accept a token that has been rotated.

@@ -13,6 +13,7 @@ use tower::Service;
 use super::*;
 use crate::ca::token_auth::token_digest;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
+use crate::rpc::client::ping::is_manager_at;
 use crate::rpc::tls;
 use crate::rpc::wire::IssueRequest;
 use crate::run::bootstrap_calls::issue;
@@ -157,6 +158,41 @@ async fn repeated_issue_request_returns_same_node() {
     assert!(issue_at(&node, root, other).await.is_err());
     assert_eq!(node.running.manager.state().borrow().nodes.len(), 2);
     stop_all([node]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn manager_that_cannot_catch_up_does_not_refuse_token_of_new_root() {
+    let one = first_manager().await;
+    let two = one.join_manager().await;
+    let old = one.cluster();
+    let old_root = Authority {
+        root_pem: old.root_ca_cert.clone(),
+        root_key_pem: old.root_ca_key.clone(),
+    };
+    let new_root = Authority::generate().unwrap();
+    let change = Change::UpdateCluster(UpdateCluster {
+        root_rotation: Some(RootRotation {
+            cross_signed: old_root.cross_sign(&new_root).unwrap(),
+            ca_cert: new_root.root_pem.clone(),
+            ca_key: new_root.root_key_pem.clone(),
+        }),
+        ..Default::default()
+    });
+    one.running.manager.propose(change).await.unwrap();
+    stop_all([two]).await;
+
+    let address = one.listen.to_string();
+    assert!(is_manager_at(&old.root_ca_cert, &Clock::default(), &address).await);
+    let request = |root_pem: &str| IssueRequest {
+        token: token::generate(root_pem, rand::random()),
+        ..Default::default()
+    };
+    let issued = issue_at(&one, &old.root_ca_cert, request(&new_root.root_pem)).await;
+    assert!(matches!(issued, Err(JoinError::Unreachable { .. })));
+    // A token of any other root is refused without a quorum.
+    let issued = issue_at(&one, &old.root_ca_cert, request("another root")).await;
+    assert!(matches!(issued, Err(JoinError::InvalidToken)));
+    stop_all([one]).await;
 }
 
 async fn issue_at(
