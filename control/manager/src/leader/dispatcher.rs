@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use skep_model::*;
 use skep_orchestrator::size_limits;
 use skep_orchestrator::state::ClusterState;
@@ -154,12 +154,14 @@ impl Dispatcher {
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
+        // Hold the lock from the check to the insert, so that two clones cannot both pass.
+        let inner = self.inner.lock();
         // Skip the clone check if the node connects from its advertised address. Such a caller is the
         // original machine.
         if source.is_none_or(|source| source.to_string() != status.address) {
-            self.check_source(node_id, source)?;
+            inner.check_source(node_id, source)?;
         }
-        Ok(self.open_checked(node_id, source, status))
+        Ok(self.open_checked(inner, node_id, source, status))
     }
 
     /// Checks that the caller at `source` is not a clone of a connected node.
@@ -167,21 +169,12 @@ impl Dispatcher {
     /// # Errors
     /// Fails if another machine has a session as this node, and sent a heartbeat recently.
     pub fn check_source(&self, node_id: &NodeId, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
-        let inner = self.inner.lock();
-        let max_age = inner.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD) * 2;
-        let is_alive = inner
-            .last_heartbeats
-            .get(node_id)
-            .is_some_and(|at| at.elapsed() < max_age);
-        let session_source = inner.sessions.get(node_id).and_then(|session| session.source);
-        match session_source.filter(|_| is_alive) {
-            Some(at) if source.is_some_and(|source| source != at) => Err(DuplicateNodeError { at }),
-            _ => Ok(()),
-        }
+        self.inner.lock().check_source(node_id, source)
     }
 
     fn open_checked(
         &self,
+        mut inner: MutexGuard<'_, Inner>,
         node_id: &NodeId,
         source: Option<IpAddr>,
         status: NodeStatus,
@@ -189,7 +182,6 @@ impl Dispatcher {
         let (messages, receiver) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let (requests, request_receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let ended = CancellationToken::new();
-        let mut inner = self.inner.lock();
         inner.since?;
         inner.next_id += 1;
         let id = inner.next_id;
@@ -383,6 +375,20 @@ impl Dispatcher {
 }
 
 impl Inner {
+    /// See [`Dispatcher::check_source`].
+    fn check_source(&self, node_id: &NodeId, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
+        let max_age = self.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD) * 2;
+        let is_alive = self
+            .last_heartbeats
+            .get(node_id)
+            .is_some_and(|at| at.elapsed() < max_age);
+        let session_source = self.sessions.get(node_id).and_then(|session| session.source);
+        match session_source.filter(|_| is_alive) {
+            Some(at) if source.is_some_and(|source| source != at) => Err(DuplicateNodeError { at }),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the node's session, unless it has ended or was replaced by a session with another id.
     fn session_mut(&mut self, node_id: &NodeId, id: u64) -> Option<&mut Session> {
         self.sessions.get_mut(node_id).filter(|session| session.id == id)

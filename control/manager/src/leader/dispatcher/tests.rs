@@ -1,6 +1,6 @@
 //! Tests the dispatcher's queues against a scripted node.
 
-use std::sync::LazyLock;
+use std::sync::{Barrier, LazyLock};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -52,6 +52,27 @@ fn cloned_node_cannot_take_over_session() {
     assert!(dispatcher.check_source(&"n1".into(), clone_ip).is_err());
     dispatcher.drop_session(&"n1".into());
     assert_eq!(open(clone_ip), Ok(true));
+}
+
+#[test]
+fn only_one_of_two_simultaneous_clones_gets_a_session() {
+    const NODES: usize = 2000;
+    let (dispatcher, _events) = leading(16);
+    let start = Barrier::new(2);
+    let count_sessions = |source: &str| {
+        let opened = (0..NODES).filter(|number| {
+            let node_id: NodeId = format!("n{number}").into();
+            let source = source.parse().ok();
+            start.wait();
+            dispatcher.open(&node_id, source, NodeStatus::default()).is_ok()
+        });
+        opened.count()
+    };
+    let sessions = std::thread::scope(|scope| {
+        let other = scope.spawn(|| count_sessions("10.0.0.1"));
+        count_sessions("10.0.0.2") + other.join().unwrap()
+    });
+    assert_eq!(sessions, NODES);
 }
 
 #[tokio::test(start_paused = true)]
