@@ -23,9 +23,12 @@ pub const DEFAULT_SSH_COMMAND: &str =
 /// The timeout of a request. It is long because Docker may take minutes to stop its containers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 
+type Pipes = (ChildStdin, Lines<BufReader<ChildStdout>>);
+
 pub struct HostConnection {
     name: String,
-    pipes: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
+    /// `None` after a request got no response. A late response would be taken for that of the next request.
+    pipes: Mutex<Option<Pipes>>,
     _process: Child,
 }
 
@@ -40,14 +43,8 @@ impl HostConnection {
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]).env_remove("DOCKER_HOST");
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().with_context(|| format!("start {}", argv[0]))?;
-        let pipes = process.stdin.take().zip(process.stdout.take());
-        let (input, output) = pipes.context("the process has no pipes")?;
-        let connection = HostConnection {
-            name: host.name.clone(),
-            pipes: Mutex::new((input, BufReader::new(output).lines())),
-            _process: process,
-        };
+        let process = command.spawn().with_context(|| format!("start {}", argv[0]))?;
+        let connection = HostConnection::new(&host.name, process)?;
         let version: String = connection.call(&HostRequest::Version).await.with_context(|| {
             format!(
                 "`{}` does not respond. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
@@ -63,10 +60,20 @@ impl HostConnection {
         Ok(connection)
     }
 
+    fn new(name: &str, mut process: Child) -> anyhow::Result<HostConnection> {
+        let pipes = process.stdin.take().zip(process.stdout.take());
+        let (input, output) = pipes.context("the process has no pipes")?;
+        Ok(HostConnection {
+            name: name.to_string(),
+            pipes: Mutex::new(Some((input, BufReader::new(output).lines()))),
+            _process: process,
+        })
+    }
+
     /// Sends a request and returns the response. Prints the host's other output meanwhile.
     ///
     /// # Errors
-    /// [`ConnectionLost`], or the host's own error.
+    /// [`ConnectionLost`], or the host's own error. A lost connection stays lost.
     pub async fn call<T: DeserializeOwned>(&self, request: &HostRequest) -> anyhow::Result<T> {
         let line = serde_json::to_string(request)? + "\n";
         let response = timeout(REQUEST_TIMEOUT, self.exchange(&line))
@@ -99,12 +106,17 @@ impl HostConnection {
     }
 
     async fn exchange(&self, request: &str) -> Option<String> {
-        let (input, output) = &mut *self.pipes.lock().await;
+        let mut pipes = self.pipes.lock().await;
+        // Take the pipes, so that they close if this future fails or is dropped.
+        let (mut input, mut output) = pipes.take()?;
         input.write_all(request.as_bytes()).await.ok()?;
         loop {
             let line = output.next_line().await.ok()??;
             match line.split_once(RESPONSE_PREFIX) {
-                Some((_, response)) => return Some(response.to_string()),
+                Some((_, response)) => {
+                    *pipes = Some((input, output));
+                    return Some(response.to_string());
+                }
                 // The request was echoed, so SSH allocated a terminal. Give up, because printing the echo
                 // would show secrets.
                 None if line.trim() == request.trim() => return None,
@@ -124,7 +136,7 @@ fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     ensure!(
         !ssh.contains("{name}") || (host.name.chars().all(is_plain) && !host.name.starts_with('-')),
-        "{:?} is no host name: use {{address}} in --ssh",
+        "{:?} is not a host name: use {{address}} in --ssh",
         host.name
     );
     let substitute = |word: &str| {
@@ -137,6 +149,22 @@ fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_response_is_not_taken_for_the_next() {
+        // The host responds to the first request only after the second has arrived.
+        let script = r#"read -r first && read -r second && printf '%s{"Ok":"late"}\n' "$0""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script, RESPONSE_PREFIX]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let connection = HostConnection::new("web-1", command.spawn().unwrap()).unwrap();
+        let first = connection.call::<String>(&HostRequest::Version).await;
+        assert!(first.unwrap_err().is::<ConnectionLost>());
+        // A paused clock would not wait for the process.
+        tokio::time::resume();
+        let second = connection.call::<String>(&HostRequest::Version).await;
+        assert!(second.unwrap_err().is::<ConnectionLost>());
+    }
 
     #[test]
     fn node_name_cannot_inject_options() {
