@@ -30,7 +30,7 @@ fn log_filter(text: &str) -> Result<String, String> {
     let is_misspelled = |part: &&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();
     if let Some(part) = text.split(',').find(is_misspelled) {
         return Err(format!(
-            "{part} is no level: use error, warn, info, debug or trace"
+            "{part} is not a log level: use error, warn, info, debug or trace"
         ));
     }
     EnvFilter::try_new(text).map_err(|error| error.to_string())?;

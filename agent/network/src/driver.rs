@@ -47,7 +47,7 @@ pub enum DriverError {
         operation: String,
         source: serde_json::Error,
     },
-    #[error("{0} is no call of a network driver")]
+    #[error("{0} is not a network driver call")]
     UnknownCall(String),
     #[error("{NOT_UP}: {0}")]
     NotUp(String),

@@ -51,7 +51,9 @@ pub struct Relay {
 /// When standard input is not a Unix socket.
 pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     let socket = std::os::unix::net::UnixListener::from(stdin().as_fd().try_clone_to_owned()?);
-    socket.local_addr().context("standard input is no Unix socket")?;
+    socket
+        .local_addr()
+        .context("standard input is not a Unix socket")?;
     socket.set_nonblocking(true)?;
     let listener = UnixListener::from_std(socket).context("take the socket from systemd")?;
     sd_notify::notify(&[NotifyState::Ready]).context("notify systemd")?;

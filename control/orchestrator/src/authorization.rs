@@ -42,7 +42,7 @@ pub enum Denied {
     Left,
     #[error("this manager does not know the node yet")]
     NotYetKnown,
-    #[error("the node is no manager of this swarm, or no longer one")]
+    #[error("the node is not a manager of this swarm, or no longer one")]
     NotManager,
     #[error(
         "the node's certificate expired on {} and it is {} by the clock here: correct the wrong clock",

@@ -26,7 +26,7 @@ const KEY_PREFIX: &str = "SKEPKEY-1-";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("this is no backup key: a backup key is {KEY_PREFIX} followed by 43 characters")]
+    #[error("this is not a backup key: a backup key is {KEY_PREFIX} followed by 43 characters")]
     InvalidKey,
     #[error("this file was not written by `skep backup`")]
     NotABackup,

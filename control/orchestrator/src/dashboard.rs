@@ -46,7 +46,7 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     Ok(Some(Settings {
         listen,
         allows_changes: cluster.spec.labels.contains_key(CHANGES_LABEL),
-        pem: pem.map_err(|_| format!("the secret {} is no text", secret.spec.name))?,
+        pem: pem.map_err(|_| format!("the secret {} is not text", secret.spec.name))?,
     }))
 }
 
@@ -72,7 +72,7 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     match address {
         Ok(address) if address.port() != 0 => Ok(address),
         _ => Err(format!(
-            "{text:?} is no address and port: expected e.g. 192.0.2.1:{DEFAULT_PORT}, or 0.0.0.0 for all addresses of each manager"
+            "{text:?} is not an address and port: expected e.g. 192.0.2.1:{DEFAULT_PORT}, or 0.0.0.0 for all addresses of each manager"
         )),
     }
 }

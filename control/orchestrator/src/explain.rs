@@ -273,7 +273,7 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Strin
             update("--limit-memory MORE"),
         ),
         Some(126 | 127) => (
-            " (its command is not in the image, or is no program)",
+            " (its command is not in the image, or is not a program)",
             update("--args COMMAND"),
         ),
         _ => ("", String::new()),

@@ -37,7 +37,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     let address = any.or_else(|| text.parse().ok()).ok_or_else(|| {
-        format!("'{text}' is no address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
+        format!("'{text}' is not an address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
     })?;
     let ip = address.ip();
     if !ip.is_unspecified() && !ip.is_loopback() {

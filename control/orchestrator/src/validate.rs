@@ -179,7 +179,8 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     });
     let servers = spec.task.container.dns.iter().flat_map(|dns| &dns.nameservers);
     let wrong = servers.filter(|server| server.parse::<IpAddr>().is_err());
-    let servers = wrong.map(|server| format!("name server {server:?} has no effect: it is no IP address"));
+    let servers =
+        wrong.map(|server| format!("name server {server:?} has no effect: it is not an IP address"));
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))

@@ -60,7 +60,7 @@ pub async fn run() -> Result<()> {
         let identity = Identity::from_pem(papers.cert_pem, papers.key_pem, papers.root_pem);
         let config = SessionConfig {
             credentials: Credentials {
-                identity: watch::channel(identity.context("this is no node certificate")?).1,
+                identity: watch::channel(identity.context("this is not a node certificate")?).1,
                 local_manager: None,
                 managers: managers.subscribe(),
                 clock: Clock::default(),

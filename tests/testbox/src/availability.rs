@@ -102,7 +102,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
         }
     }
     // Otherwise, an address that stopped responding would show no gap at all. The time after the last request
-    // is no gap.
+    // is not a gap.
     let silence = length.saturating_sub(last.duration_since(start));
     gaps.note(silence, unix_ms().saturating_sub(last.elapsed().as_millis()));
     println!(

@@ -39,7 +39,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
         "{{\"event\":\"open\",\"opened\":{},\"failed\":{failed}}}",
         flows.len() - failed
     );
-    // The time spent on opening the other sessions is no gap.
+    // The time spent on opening the other sessions is not a gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
     let stalled = run_flows(&mut flows, &options, |_| {
         start.elapsed() >= length || stop.load(Ordering::Relaxed)

@@ -88,7 +88,7 @@ fn alert_is_sent_once_on_firing_and_on_resolution(cluster: &Cluster) -> Result<(
     let leader = leader.iter().find(|[_, _, role]| role == "Leader");
     let leader = leader.context("no leader")?[0].clone();
     let leader = cluster.nodes.iter().find(|node| node.name() == leader);
-    let leader = leader.context("the leader is no node of the test")?;
+    let leader = leader.context("the leader is not a node of the test")?;
     leader.stop_agent(Signal::SIGTERM)?;
     let other = cluster.nodes.iter().find(|node| node.name() != leader.name());
     let removed = other

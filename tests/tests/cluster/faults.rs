@@ -122,7 +122,7 @@ fn rejoining_manager_does_not_disrupt_the_leader(cluster: &Cluster) -> Result<()
         .nodes
         .iter()
         .find(|node| node.name() != before)
-        .context("one is no leader")?;
+        .context("one is not the leader")?;
     let witness = cluster
         .nodes
         .iter()

@@ -39,7 +39,7 @@ pub fn run(cluster: &Cluster) -> Result<()> {
 }
 
 fn text(path: &Path) -> Result<&str> {
-    path.to_str().context("a path that is no text")
+    path.to_str().context("a path that is not text")
 }
 
 fn sh(node: &Node, script: &str) -> Result<String> {

@@ -190,7 +190,7 @@ fn content(config: &serde_json::Value) -> Result<(Value, u64)> {
         .as_str()
         .and_then(|text| text.parse().ok());
     let content = value.zip(config["Version"]["Index"].as_u64());
-    content.with_context(|| format!("this is no register: {config}"))
+    content.with_context(|| format!("this is not a register: {config}"))
 }
 
 /// Whether no agent listened.

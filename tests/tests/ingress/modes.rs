@@ -57,7 +57,7 @@ fn bad_labels_are_refused(fixture: &Fixture) -> Result<()> {
         ("skep.ingress.mode=fast", "expected mesh, dsr or local"),
         ("skep.ingress.address=192.168.50.199", "skep floating-ip add"),
         ("skep.ingress.address=fast", "skep.ingress.address=fast"),
-        ("skep.ingress.allow=10.0.0.0/8,lan", "'lan' is no network"),
+        ("skep.ingress.allow=10.0.0.0/8,lan", "'lan' is not a network"),
     ] {
         let create = [
             "service", "create", "-d", "--name", "bad", "-p", "8099:80", "--label",

@@ -37,7 +37,7 @@ fn stacks_for_traefik_work_unchanged(fixture: &Fixture) -> Result<()> {
     }
     let files = files()?;
     for (name, file) in &files {
-        let file = file.to_str().context("the file's name is no text")?;
+        let file = file.to_str().context("the file's name is not text")?;
         fixture.docker(&[
             "stack",
             "deploy",

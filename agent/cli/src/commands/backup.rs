@@ -137,14 +137,14 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
         !found.is_dir(),
         "it is a directory: name a file, or add --keep COUNT"
     );
-    ensure!(found.is_file(), "it is no regular file");
+    ensure!(found.is_file(), "it is not a regular file");
     let mut start = Vec::new();
     File::open(path)?
         .take(MAGIC.len() as u64)
         .read_to_end(&mut start)?;
     ensure!(
         start.is_empty() || start == MAGIC,
-        "the file exists, and is no backup"
+        "the file exists, and is not a backup"
     );
     Ok(())
 }

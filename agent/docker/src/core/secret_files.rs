@@ -38,7 +38,7 @@ pub enum SecretFileError {
         id: SecretOrConfigId,
         source: TemplateError,
     },
-    #[error("failed to expand templated {kind} {id}: it is no text")]
+    #[error("failed to expand templated {kind} {id}: it is not text")]
     NotUtf8 {
         kind: &'static str,
         id: SecretOrConfigId,
@@ -49,7 +49,7 @@ pub enum SecretFileError {
         id: SecretOrConfigId,
         driver: String,
     },
-    #[error("the owner of {kind} {name} is no number: {owner:?}")]
+    #[error("the owner of {kind} {name} is not a number: {owner:?}")]
     InvalidOwner {
         kind: &'static str,
         name: String,
@@ -259,7 +259,7 @@ mod tests {
         let error = parse_owner("secret", "key", "nobody").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the owner of secret key is no number: \"nobody\""
+            "the owner of secret key is not a number: \"nobody\""
         );
     }
 

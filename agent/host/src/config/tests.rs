@@ -49,7 +49,7 @@ fn errors_include_line_number() {
     assert!(
         parse_error("newest-level = 99").contains("line 1: newest-level cannot be \"99\": 99 is not in 1..=")
     );
-    assert!(parse_error("log = \"loud\"").contains("loud is no level"));
+    assert!(parse_error("log = \"loud\"").contains("loud is not a log level"));
     assert!(parse_error("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
     assert!(parse_error("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
     assert!(parse_error("log = \"info\"\nlog = \"warn\"").starts_with("skep.toml, line 2: duplicate key"));

@@ -28,7 +28,7 @@ type Key = Zeroizing<[u8; 32]>;
 pub enum KeyError {
     #[error("this swarm locks its managers: its unlock key is needed")]
     Locked,
-    #[error("this is no unlock key: an unlock key is {UNLOCK_PREFIX} followed by 43 characters")]
+    #[error("this is not an unlock key: an unlock key is {UNLOCK_PREFIX} followed by 43 characters")]
     InvalidUnlockKey,
     #[error(
         "the unlock key does not open these files. If the key was rotated while this manager was down, try the earlier key"

@@ -155,7 +155,7 @@ fn a_service_moves_before_its_last_host_does() {
         "[w1] [w2] [w3] [m2] ~admin [m1]"
     );
     assert_eq!(steps(&["one node.id==w1"], None), "[w1]one [w2] [w3] [m2] [m1]");
-    // The first host manages Skep's swarm, so it is no worker there.
+    // The first host manages Skep's swarm, so it is not a worker there.
     let services = ["db data:w1 node.role==worker"];
     assert_eq!(steps(&services, None), "[w2] [w1]db [w3] [m2] [m1]");
     assert_eq!(steps(&services, Some("w1")), "[w1 w2]db [w3] [m2] [m1]");

@@ -428,7 +428,7 @@ fn validate_port(port: &PortConfig) -> Result<(Port, u16), String> {
     })?;
     let checked = |port: u32| {
         let number = u16::try_from(port).ok().filter(|&number| number != 0);
-        number.ok_or_else(|| format!("{port} is no port number"))
+        number.ok_or_else(|| format!("{port} is not a port number"))
     };
     let number = checked(port.published_port)?;
     Ok((Port { protocol, number }, checked(port.target_port)?))

@@ -98,7 +98,7 @@ impl<'a> Target<'a> {
                 attributes::write(&handle, &desired)
                     .map_err(|(action, errno)| self.dir.error(action, path)(errno))
             }
-            _ => Err(Error::Protocol("it is no change of a file")),
+            _ => Err(Error::Protocol("it is not a change of a file")),
         }
     }
 

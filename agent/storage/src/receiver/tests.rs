@@ -40,7 +40,7 @@ async fn attack(changes: Vec<(&str, Body)>) -> String {
     let links = [("up", symlink("..")), ("link", symlink("../victim"))];
     let (mut sender, stream) = duplex(1 << 20);
     sender.write_all(&wire::handshake()).await.unwrap();
-    // The last message is no change, so the receiver always ends with an error.
+    // The last message is not a change, so the receiver always ends with an error.
     for (path, change) in links.into_iter().chain(changes).chain([("", Body::Listed(()))]) {
         let frame = wire::encode(path.as_bytes(), change);
         sender.write_u32(frame.len() as u32).await.unwrap();
@@ -102,5 +102,5 @@ async fn attributes_of_a_symbolic_link_stay_on_the_link() {
         ..Attributes::default()
     };
     let error = attack(vec![("link", Body::Attributes(attributes))]).await;
-    assert!(error.contains("no change of a file"), "{error}");
+    assert!(error.contains("not a change of a file"), "{error}");
 }

@@ -164,7 +164,7 @@ impl<'a> Store<'a> {
             ),
             Body::Zeros(extent) => (checked_range(file, extent.offset, extent.length)?, extent.length),
             Body::Hole(extent) => (checked_range(file, extent.offset, extent.length)?, 0),
-            _ => return Err(Error::Protocol("it is no change of a file")),
+            _ => return Err(Error::Protocol("it is not a change of a file")),
         };
         self.reserve(bytes.max(MIN_CHANGE_BYTES))?;
         if !self.committed.files.contains_key(&id) {

@@ -14,7 +14,7 @@ async fn send(changes: Vec<(String, Body)>, options: Options) -> Error {
     let location = tempfile::tempdir().unwrap();
     let (mut source, stream) = duplex(1 << 20);
     source.write_all(&wire::handshake()).await.unwrap();
-    // The last message is no change, so the standby always ends with an error.
+    // The last message is not a change, so the standby always ends with an error.
     for (path, change) in changes.into_iter().chain([(String::new(), Body::Listed(()))]) {
         let frame = wire::encode(path.as_bytes(), change);
         source.write_u32(frame.len() as u32).await.unwrap();

@@ -99,7 +99,7 @@ impl Session {
                 (path, Body::ListEntry(entry)) => self.replica.add_name(path, entry)?,
                 (_, Body::Hashes(hashes)) => self.replica.add_hashes(&hashes)?,
                 (_, Body::Listed(())) => return Ok(()),
-                _ => return Err(Error::Protocol("it is no part of a list of files")),
+                _ => return Err(Error::Protocol("it is not part of a list of files")),
             }
         }
     }

@@ -60,7 +60,7 @@ async fn read_the_neighbourhood(mkfs: &str) {
     // The writes of other tests could overflow the tracer's buffer. The pass would then read the entire file.
     let disk = Disk::exclusive(mkfs);
     let (mut session, table) = start(&disk, 900).await;
-    // This page is in a hole, so it is no part of a large folio.
+    // This page is in a hole, so it is not part of a large folio.
     table.write_all_at(b"new", 9 * MIB + 4096).unwrap();
     assert_eq!(session.pass().await.read, 16 << 10);
     table.write_all_at(b"newer", 3 * MIB).unwrap();

@@ -286,7 +286,7 @@ async fn gets_and_sets_allow_list() {
     let (status, response) = set("10.0.0.0/8,lan").await;
     assert_eq!(status, 400);
     assert!(
-        message(&response).starts_with("'lan' is no network"),
+        message(&response).starts_with("'lan' is not a network"),
         "{response}"
     );
     let create = [

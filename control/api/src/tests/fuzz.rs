@@ -91,7 +91,7 @@ async fn run(first: &World, input: &[u8]) {
     }
 }
 
-/// Returns `None` if the line is no HTTP request, or if the server has closed the connection early.
+/// Returns `None` if the line is not an HTTP request, or if the server has closed the connection early.
 async fn send(server: &TestServer, line: &[u8]) -> Option<StatusCode> {
     let before = server.swarm.state();
     let mut parts = line.splitn(3, |byte| *byte == b' ');

@@ -262,6 +262,6 @@ impl<'a> NodeClient<'a> {
 }
 
 fn volume_path(name: &str) -> Result<String, ApiError> {
-    let name = encode_name(name).ok_or_else(|| bad_request(format!("{name} is no name of a volume")))?;
+    let name = encode_name(name).ok_or_else(|| bad_request(format!("{name} is not a volume name")))?;
     Ok(format!("/volumes/{name}"))
 }

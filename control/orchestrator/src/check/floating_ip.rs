@@ -61,7 +61,7 @@ fn validate_address(text: &str) -> Result<(), Rejection> {
     }
     let edges: [Ipv4Addr; 2] = [net.network(), net.broadcast()];
     if net.prefix_len() < 31 && edges.contains(&address) {
-        return reject(&format!("no host's address in {}", net.trunc()));
+        return reject(&format!("not a host address in {}", net.trunc()));
     }
     Ok(())
 }

@@ -26,13 +26,15 @@ pub fn parse_network(text: &str) -> Result<IpNet, String> {
     let network = match text.parse::<IpAddr>() {
         Ok(address) => IpNet::from(address),
         Err(_) => text.parse().map_err(|_| {
-            format!("'{text}' is no network: expected a list such as 10.0.0.0/8,192.168.1.7,fd00::/8")
+            format!("'{text}' is not a network: expected a list such as 10.0.0.0/8,192.168.1.7,fd00::/8")
         })?,
     };
     if network.trunc() != network {
         let truncated = network.trunc();
         let address = network.addr();
-        return Err(format!("'{text}' is no network: write {truncated} or {address}"));
+        return Err(format!(
+            "'{text}' is not a network: write {truncated} or {address}"
+        ));
     }
     match network.addr() {
         IpAddr::V6(address) if is_mapped(address) => Err(format!(

@@ -219,11 +219,11 @@ mod tests {
     #[test]
     fn errors_name_the_value() {
         for (text, words) in [
-            ("", "'' is no network"),
-            ("10.0.0.0/8,", "'' is no network"),
-            ("10.0.0.0/8,lan", "'lan' is no network"),
-            ("10.0.0.0/33", "'10.0.0.0/33' is no network"),
-            ("all,10.0.0.0/8", "'all' is no network"),
+            ("", "'' is not a network"),
+            ("10.0.0.0/8,", "'' is not a network"),
+            ("10.0.0.0/8,lan", "'lan' is not a network"),
+            ("10.0.0.0/33", "'10.0.0.0/33' is not a network"),
+            ("all,10.0.0.0/8", "'all' is not a network"),
             ("10.1.2.3/8", "write 10.0.0.0/8 or 10.1.2.3"),
             ("::ffff:10.0.0.1", "write it as IPv4"),
         ] {

@@ -49,7 +49,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     };
     if !name.split('.').all(is_label) {
         return Err(format!(
-            "'{text}' is no name of a zone: expected one such as swarm.example.lan"
+            "'{text}' is not a zone name: expected one such as swarm.example.lan"
         ));
     }
     if !name.contains('.') {
@@ -221,12 +221,12 @@ mod tests {
     fn parses_zone_names() {
         assert_eq!(parse("Swarm.Example.LAN."), Ok("swarm.example.lan".to_string()));
         for (text, words) in [
-            ("", "is no name of a zone"),
-            (".", "is no name of a zone"),
-            ("swarm..lan", "is no name of a zone"),
-            ("swarm_1.lan", "is no name of a zone"),
-            ("-a.lan", "is no name of a zone"),
-            ("a,b.lan", "is no name of a zone"),
+            ("", "is not a zone name"),
+            (".", "is not a zone name"),
+            ("swarm..lan", "is not a zone name"),
+            ("swarm_1.lan", "is not a zone name"),
+            ("-a.lan", "is not a zone name"),
+            ("a,b.lan", "is not a zone name"),
             ("lan", "use swarm.lan"),
         ] {
             let error = parse(text).unwrap_err();

@@ -139,7 +139,7 @@ fn index(arguments: &[Value]) -> Result<Value, String> {
 
 fn slice(arguments: &[Value]) -> Result<Value, String> {
     let Some((Value::Text(text), rest)) = arguments.split_first() else {
-        return Err("can't slice item that is no string".to_string());
+        return Err("can't slice item that is not a string".to_string());
     };
     let mut range = [0, text.len()];
     if rest.len() > range.len() {
@@ -239,7 +239,7 @@ fn url_query(text: &str) -> String {
 /// string precision.
 fn printf(arguments: &[Value]) -> Result<String, String> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
-        return Err("the first argument is no format".to_string());
+        return Err("the first argument is not a format string".to_string());
     };
     let mut values = values.iter();
     let mut out = String::new();

@@ -46,7 +46,7 @@ fn set_state(world: &mut World, id: &str, state: NodeState) {
 fn name(world: &World, index: u32) -> String {
     let node = world.state.nodes.values().find(|n| n.index == index);
     node.map(|n| n.id.clone())
-        .expect("an owner that is no node")
+        .expect("an owner that is not a node")
         .into()
 }
 

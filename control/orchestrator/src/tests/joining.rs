@@ -43,7 +43,10 @@ fn last_token_use_admits_only_one_node() {
     let version = world.state.cluster.as_ref().unwrap().meta.version;
     create_token(&mut world, "t", None, Some(2));
     assert!(joins(&mut world, "n1", "t"));
-    assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
+    assert!(
+        !joins(&mut world, "n1", "t"),
+        "a node that was refused is of no use"
+    );
     // Two nodes join with the same token at once. Each node used a different manager, and both managers
     // accepted the token.
     assert!(joins(&mut world, "n2", "t"));

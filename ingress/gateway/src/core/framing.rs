@@ -68,7 +68,7 @@ pub fn normalize(request: &mut RequestHeader) -> Result<(), &'static str> {
         ..
     } = raw_target_authority(target)
     else {
-        return Err("target is no path");
+        return Err("target is not a path");
     };
     let host = HeaderValue::from_bytes(authority).map_err(|_| "invalid authority")?;
     let mut path = path_and_query.to_vec();

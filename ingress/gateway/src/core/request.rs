@@ -203,7 +203,7 @@ pub fn split_port(authority: &str) -> (&str, &str) {
 }
 
 pub fn header_name(text: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{text}` is no name of a header"))
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{text}` is not a header name"))
 }
 
 pub fn header_value(text: &str) -> Result<HeaderValue, String> {

@@ -187,7 +187,7 @@ fn unorderable_name_problems(hosts: &TlsHosts) -> impl Iterator<Item = Problem> 
                 "no certificate is ordered for {name}, because it covers all stacks. Allow it with: skep gateway on --wildcard '{name}'"
             )
         } else {
-            format!("no certificate can be ordered for {name}, which is no public name. Set one of your own")
+            format!("no certificate can be ordered for {name}, which is not a public name. Set one of your own")
         };
         Problem::new(Severity::Warning, label, text).for_service(&hosts.service)
     })

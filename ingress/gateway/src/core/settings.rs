@@ -120,7 +120,7 @@ impl Settings {
                 let names = labels::list(value).into_iter().map(|name| {
                     is_wildcard(name)
                         .then(|| name.to_lowercase())
-                        .ok_or_else(|| format!("`{name}` is no wildcard such as *.example.com"))
+                        .ok_or_else(|| format!("`{name}` is not a wildcard such as *.example.com"))
                 });
                 self.wildcards = names.collect::<Result<_, _>>()?;
             }
@@ -246,10 +246,10 @@ mod tests {
             problems,
             [
                 "there is no such setting; is it `skep.gateway.entrypoints`?",
-                "`0` is no port",
+                "`0` is not a port",
                 "`no` must be `true` or `false`",
                 "`x` is neither an address nor a network such as 10.0.0.0/8",
-                "`*.com` is no wildcard such as *.example.com",
+                "`*.com` is not a wildcard such as *.example.com",
             ]
         );
     }

@@ -77,7 +77,7 @@ impl Target {
         std::thread::spawn(move || send_back(&echo));
         std::thread::spawn(move || count_all(&count, &counter));
         for connection in self.listener.incoming() {
-            // A client that disconnects early is no error.
+            // A client that disconnects early is not an error.
             if let Err(error) = connection.and_then(|connection| handle(connection, &counted)) {
                 eprintln!("connection ended: {error}");
             }

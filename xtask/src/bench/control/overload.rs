@@ -56,7 +56,7 @@ fn run(side: &TestSwarm) -> Result<OverloadResults> {
     std::fs::create_dir_all(&disk).with_context(|| format!("create {}", disk.display()))?;
     let disk = disk
         .to_str()
-        .context("the path of the target directory is no text")?;
+        .context("the path of the target directory is not text")?;
     let load = [
         "--cpu",
         CPU_WORKERS,

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn cpu_time_includes_children() {
-        // An idle shell with a busy child. The test's own process is no use here, because the children of
+        // An idle shell with a busy child. The test's own process is of no use here, because the children of
         // other tests come and go.
         let script = "sh -c 'for n in $(seq 20000); do :; done; echo $$; read line'; true";
         let mut shell = Command::new("sh")

@@ -189,7 +189,7 @@ struct TraefikCertificate {
 
 /// The certificates in an `acme.json` of Traefik v2 or v3: chain and key in PEM.
 fn parse_acme_json(text: &str) -> anyhow::Result<Vec<(String, String)>> {
-    const WRONG_FORMAT: &str = "it is no acme.json of Traefik v2 or v3";
+    const WRONG_FORMAT: &str = "it is not an acme.json of Traefik v2 or v3";
     let file: Value = serde_json::from_str(text).context(WRONG_FORMAT)?;
     // Traefik v1 has no resolvers.
     if file["Certificates"].is_array() {

@@ -97,7 +97,7 @@ impl MigrationRecord {
 
     pub fn local_host(&self) -> anyhow::Result<&Host> {
         let local = self.hosts.iter().find(|host| host.id == self.local_id);
-        local.context("this host is no node of its swarm")
+        local.context("this host is not a node of its swarm")
     }
 
     pub fn hosts_by_id<'a>(&'a self, ids: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a Host> {

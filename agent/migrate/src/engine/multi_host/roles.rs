@@ -47,7 +47,7 @@ impl Migrator {
             let is_done = has_role && status.is_active_in(Swarm::Docker);
             ensure!(
                 is_done,
-                "{} is no {} of Docker Swarm yet",
+                "{} is not a {} of Docker Swarm yet",
                 host.name,
                 role.as_str()
             );

@@ -284,7 +284,7 @@ impl Migrator {
             .skep
             .nodes
             .get(manager)
-            .context("the manager is no node")?;
+            .context("the manager is not a node")?;
         let join = HostRequest::Join {
             token: unmigrated_nodes::join_token(&cluster.manager_token, &host.id),
             manager: manager.manager_address.clone(),
@@ -312,7 +312,7 @@ impl Migrator {
             let manages = |observed: &ObservedState, _: &MigrationRecord| {
                 let status = &observed.statuses[&host.id];
                 (status.is_manager || !status.is_active_in(Swarm::Skep))
-                    .then(|| format!("{} is no worker yet", host.name))
+                    .then(|| format!("{} is not a worker yet", host.name))
             };
             self.wait_until(SWARM_TIMEOUT, manages).await?;
         }

@@ -146,7 +146,7 @@ impl Node {
         while let Err(error) = self.set_role(node_id, Role::Worker).await {
             assert_eq!(error.to_string(), "update out of sequence");
         }
-        until("it is no manager", || self.record(node_id).raft_id == 0).await;
+        until("it is not a manager", || self.record(node_id).raft_id == 0).await;
     }
 
     pub(super) async fn remove(&self, node_id: &str) {

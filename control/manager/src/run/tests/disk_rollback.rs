@@ -361,7 +361,7 @@ async fn diverged_manager_is_removed_from_voters() {
             .unwrap()
             .contains("differs from that of most managers")
     );
-    until("it is no voter", || {
+    until("it is not a voter", || {
         let voters: Vec<u64> = one.running.group().membership().voter_ids().collect();
         voters == [1, 2]
     })

@@ -97,7 +97,7 @@ async fn nodes_accept_swarm_restored_from_year_old_backup() {
     assert_eq!(roster.managers.len(), 1);
     assert!(
         skep_orchestrator::authorization::check_manager(&roster, &lost.claims().unwrap(), 0).is_err(),
-        "the lost host is no manager"
+        "the lost host is not a manager"
     );
     clock.set_ahead(0);
     let refused = ping_manager(&credentials_of(&lost, Roster::default(), &clock), &address).await;

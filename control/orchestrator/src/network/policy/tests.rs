@@ -56,7 +56,7 @@ fn errors_name_the_entry() {
         ("*", "is not a DNS name"),
         ("api.*.com", "is not a DNS name"),
         ("10.1.2.3/8", "write 10.0.0.0/8"),
-        ("10.1.2", "'10.1.2' is no network"),
+        ("10.1.2", "'10.1.2' is not a network"),
         ("https://example.com", "'https' is not internet"),
         (&many_ports.join(","), "the limit is 16"),
     ] {

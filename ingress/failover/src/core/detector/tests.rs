@@ -44,7 +44,7 @@ fn replayed_datagram_is_ignored() {
     };
     assert!(!one.receive(&recorded, ms(5)));
     assert_eq!(one.envelope(2, ms(6)).unwrap().ack_boot, 20);
-    // A packet that acknowledges a very old datagram is no sign of life, and is eventually rejected.
+    // A packet that acknowledges a very old datagram is not a sign of life, and is eventually rejected.
     let late = |sequence| Envelope { sequence, ..response };
     one.receive(&late(2), ms(2100));
     assert_eq!(one.silence(2, ms(2100)), ms(0), "this one was starved itself");

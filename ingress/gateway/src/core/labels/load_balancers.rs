@@ -161,7 +161,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
             format!("_{}", hex::encode(&hash[..3]))
         }
         name if name.contains([' ', '=', ',', '"']) => {
-            return Err(format!("`{name}` is no name of a cookie"));
+            return Err(format!("`{name}` is not a cookie name"));
         }
         name => name.to_string(),
     };

@@ -65,7 +65,7 @@ impl<'a> Options<'a> {
         self.parse(name, |text| {
             text.trim()
                 .parse()
-                .map_err(|_| format!("`{text}` is no valid number"))
+                .map_err(|_| format!("`{text}` is not a valid number"))
         })
     }
 
@@ -149,7 +149,7 @@ pub fn list(text: &str) -> Vec<&str> {
 
 pub fn parse_port(text: &str) -> Result<u16, String> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| format!("`{text}` is no port"))
+    port.ok_or_else(|| format!("`{text}` is not a port"))
 }
 
 /// Reads a number of seconds such as `90`, or a Go duration such as `1m30s`.
@@ -157,7 +157,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    let nanos = parse_go(text).ok_or_else(|| format!("`{text}` is no duration such as 30s or 1m30s"))?;
+    let nanos = parse_go(text).ok_or_else(|| format!("`{text}` is not a duration such as 30s or 1m30s"))?;
     Ok(Duration::from_nanos(nanos.unsigned_abs()))
 }
 

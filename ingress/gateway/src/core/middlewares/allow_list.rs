@@ -31,7 +31,7 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(AllowList {
         networks,
         strategy: IpStrategy::read(options, "ipstrategy")?,
-        status: StatusCode::from_u16(status).map_err(|_| format!("`{status}` is no status"))?,
+        status: StatusCode::from_u16(status).map_err(|_| format!("`{status}` is not a status"))?,
     }))
 }
 

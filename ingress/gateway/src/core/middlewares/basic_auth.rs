@@ -1,5 +1,5 @@
 //! The `basicauth` middleware, which requires a user name and a password (RFC 7617). `basic_auth/hash.rs`
-//! reports the error "is no hash of a password".
+//! reports the error "is not a password hash".
 
 mod hash;
 

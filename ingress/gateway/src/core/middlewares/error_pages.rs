@@ -30,7 +30,7 @@ fn status_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) => Ok(first..=last),
-        _ => Err(format!("`{text}` is no status such as 404 or 500-599")),
+        _ => Err(format!("`{text}` is not a status such as 404 or 500-599")),
     }
 }
 

@@ -36,7 +36,7 @@ pub fn scheme(options: &Options<'_>, https_port: u16) -> Result<Arc<dyn Middlewa
     let https = https_port.to_string();
     let port = explicit_port.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("`{port}` is no port"));
+        return Err(format!("`{port}` is not a port"));
     }
     let is_default_port = matches!(
         (scheme.as_str(), port),

@@ -306,7 +306,7 @@ fn reports_invalid_middlewares() {
         ),
         (
             &["a.ratelimit.average=many"],
-            "`ratelimit.average`: `many` is no valid number",
+            "`ratelimit.average`: `many` is not a valid number",
         ),
         (
             &["a.forwardauth.address=auth:9091"],

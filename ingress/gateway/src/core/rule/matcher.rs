@@ -107,7 +107,7 @@ impl Matcher {
                 let method = text.to_ascii_uppercase().parse();
                 method
                     .map(Matcher::Method)
-                    .map_err(|_| format!("`{text}` is no method"))
+                    .map_err(|_| format!("`{text}` is not a method"))
             }
             ("Header", [name, value]) => Ok(Matcher::Header(header_name(name)?, value.to_string())),
             ("HeaderRegexp", [name, text]) => Ok(Matcher::HeaderRegexp(

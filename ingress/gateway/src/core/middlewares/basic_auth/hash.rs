@@ -32,7 +32,7 @@ impl Hash {
                 .and_then(|hash| hash.try_into().ok());
             return hash
                 .map(Hash::Sha1)
-                .ok_or_else(|| "what follows {SHA} is no SHA-1 in base64".to_string());
+                .ok_or_else(|| "what follows {SHA} is not a SHA-1 hash in base64".to_string());
         }
         for magic in ["$apr1$", "$1$"] {
             if let Some((salt, hash)) = text.strip_prefix(magic).and_then(|rest| rest.split_once('$')) {
@@ -57,8 +57,8 @@ impl Hash {
             return Ok(Hash::Bcrypt(text.to_string()));
         }
         Err(match text.starts_with("$$") {
-            true => "is no hash of a password: `$$` for `$` is right only in Compose files".to_string(),
-            false => "is no hash of a password as `htpasswd` writes it. In a Compose file, each `$` must be written `$$`".to_string(),
+            true => "is not a password hash: `$$` for `$` is right only in Compose files".to_string(),
+            false => "is not a password hash as `htpasswd` writes it. In a Compose file, each `$` must be written `$$`".to_string(),
         })
     }
 
