@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use skep_host::{say, say_error};
-use skep_model::{PayloadKind, ServiceSpec};
+use skep_model::{SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::{labels, local_image};
 
 use crate::core::image::{self, Distribution, ResolveImage};
@@ -132,7 +132,7 @@ async fn compare_payloads(
     report: &mut Report,
 ) -> anyhow::Result<Vec<String>> {
     let mut changes = Vec::new();
-    for ((kind, name), spec) in &stack.payloads {
+    for ((kind, name), spec) in &stack.secrets_and_configs {
         let title = format!("{} {name}", kind.as_str());
         let Some(existing) = swarm.payload(*kind, name) else {
             changes.push(format!("+ {title}"));
@@ -230,7 +230,7 @@ async fn resolve_image(
 /// the specs.
 async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> anyhow::Result<()> {
     let mut ids = BTreeMap::new();
-    for (key @ (kind, name), spec) in &stack.payloads {
+    for (key @ (kind, name), spec) in &stack.secrets_and_configs {
         ids.insert(
             key,
             manager::put_payload(*kind, spec, swarm.payload(*kind, name)).await?,
@@ -241,11 +241,11 @@ async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> any
         let secrets = container
             .secrets
             .iter_mut()
-            .map(|secret| (PayloadKind::Secret, secret));
+            .map(|secret| (SecretOrConfigKind::Secret, secret));
         let configs = container
             .configs
             .iter_mut()
-            .map(|config| (PayloadKind::Config, config));
+            .map(|config| (SecretOrConfigKind::Config, config));
         for (kind, reference) in secrets.chain(configs) {
             let external = swarm.payload(kind, &reference.name).map(|payload| &payload.id);
             let id = ids.get(&(kind, reference.name.clone())).or(external);

@@ -18,7 +18,7 @@ use skep_host::error_format::chain;
 use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
-use skep_model::{Change, NodeId, PayloadKind, SecretOrConfigId, UpdatePayload};
+use skep_model::{Change, NodeId, SecretOrConfigId, SecretOrConfigKind, UpdateSecretOrConfig};
 use skep_orchestrator::health::{Disks, HealthIssue, Observations, find};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::sync::watch;
@@ -180,14 +180,14 @@ async fn store_alert_state(
     spec.data = Bytes::new();
     spec.labels
         .insert(SENT_LABEL.to_string(), json!(tracker).to_string());
-    let change = UpdatePayload {
-        kind: PayloadKind::Secret.into(),
+    let change = UpdateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret.into(),
         id: stored.secret.id.clone(),
         version: stored.secret.meta.version,
         spec,
     };
     manager
-        .propose_as_leader(Change::UpdatePayload(change))
+        .propose_as_leader(Change::UpdateSecretOrConfig(change))
         .await
         .map(drop)
 }

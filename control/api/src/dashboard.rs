@@ -7,7 +7,9 @@ use serde_json::json;
 use skep_manager::{Manager, dashboard_cert};
 use skep_model::api::ui::SetUi;
 use skep_model::id::object_id;
-use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
+use skep_model::{
+    Change, CreateSecretOrConfig, RemoveSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec,
+};
 use skep_orchestrator::dashboard::{
     CERTIFICATE_LABEL, CHANGES_LABEL, LISTEN_LABEL, SECRET_NAME, certificate, parse_listen_address,
 };
@@ -30,11 +32,11 @@ pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let changes = (is_on && request.allow_changes).then(|| "on".to_string());
     set_labels(api, vec![(LISTEN_LABEL, address), (CHANGES_LABEL, changes)]).await?;
     if let Some(secret) = certificate(&state).filter(|_| !is_on) {
-        let change = RemovePayload {
-            kind: PayloadKind::Secret.into(),
+        let change = RemoveSecretOrConfig {
+            kind: SecretOrConfigKind::Secret.into(),
             id: secret.id.clone(),
         };
-        manager.propose(Change::RemovePayload(change)).await?;
+        manager.propose(Change::RemoveSecretOrConfig(change)).await?;
     }
     ok(&json!({}))
 }
@@ -47,16 +49,16 @@ async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(
         let text = format!("create the dashboard's certificate: {error}");
         api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
-    let change = CreatePayload {
-        kind: PayloadKind::Secret.into(),
+    let change = CreateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret.into(),
         id: object_id(rand::random()).into(),
-        spec: PayloadSpec {
+        spec: SecretOrConfigSpec {
             name: SECRET_NAME.to_string(),
             labels: [(CERTIFICATE_LABEL.to_string(), String::new())].into(),
             data: pem.into(),
             templating: None,
         },
     };
-    manager.propose(Change::CreatePayload(change)).await?;
+    manager.propose(Change::CreateSecretOrConfig(change)).await?;
     Ok(())
 }

@@ -17,7 +17,7 @@ pub async fn propose(api: &Api, mut body: Incoming) -> ApiResult {
     let command = command.map_err(|error| bad_request(format!("the body is not a command: {error}")))?;
     let Some(
         change @ (Change::CreateNetwork(_)
-        | Change::CreatePayload(_)
+        | Change::CreateSecretOrConfig(_)
         | Change::ImportService(_)
         | Change::UpdateService(_)),
     ) = command.change

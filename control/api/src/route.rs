@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use serde::Serialize;
 use serde_json::json;
-use skep_model::PayloadKind;
+use skep_model::SecretOrConfigKind;
 
 use crate::core::query::{Query, decode};
 use crate::core::version;
@@ -83,8 +83,8 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         }
         (_, ["skep", collection @ ("secrets" | "configs"), name]) => {
             let kind = match *collection {
-                "secrets" => PayloadKind::Secret,
-                _ => PayloadKind::Config,
+                "secrets" => SecretOrConfigKind::Secret,
+                _ => SecretOrConfigKind::Config,
             };
             secret_contents::handle(api, kind, method.as_str(), name, call.request.into_body()).await
         }
@@ -263,10 +263,10 @@ async fn route_swarm(
         ("GET", ["tasks", id]) => tasks::inspect(api, id).await,
         ("GET", ["tasks", id, "logs"]) => logs::task(api, id, call.version, query).await,
         (_, ["secrets", rest @ ..]) => {
-            secrets_configs::handle(api, PayloadKind::Secret, method, rest, call, query).await
+            secrets_configs::handle(api, SecretOrConfigKind::Secret, method, rest, call, query).await
         }
         (_, ["configs", rest @ ..]) => {
-            secrets_configs::handle(api, PayloadKind::Config, method, rest, call, query).await
+            secrets_configs::handle(api, SecretOrConfigKind::Config, method, rest, call, query).await
         }
         _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }

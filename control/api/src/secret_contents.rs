@@ -6,7 +6,9 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::api::secrets::{ContentRequest, ContentResponse, ContentVersion};
-use skep_model::{Change, Payload, PayloadKind, Rejection, SECOND, Service, ServiceSpec, UpdateContent};
+use skep_model::{
+    Change, Rejection, SECOND, SecretOrConfig, SecretOrConfigKind, Service, ServiceSpec, UpdateContent,
+};
 use skep_orchestrator::secret_config::revisions::revision_in;
 use skep_orchestrator::secret_config::{check_replaceable, check_size};
 use skep_orchestrator::state::ClusterState;
@@ -18,7 +20,7 @@ use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_j
 
 pub async fn handle(
     api: &Api,
-    kind: PayloadKind,
+    kind: SecretOrConfigKind,
     method: &str,
     reference: &str,
     body: Incoming,
@@ -60,8 +62,8 @@ pub async fn handle(
 /// different content.
 fn compare(
     state: &ClusterState,
-    kind: PayloadKind,
-    payload: &Payload,
+    kind: SecretOrConfigKind,
+    payload: &SecretOrConfig,
     data: &[u8],
 ) -> Result<ContentResponse, Rejection> {
     let changed = payload.spec.data != data;
@@ -76,7 +78,7 @@ fn compare(
     Ok(ContentResponse { changed, services })
 }
 
-fn versions(state: &ClusterState, kind: PayloadKind, payload: &Payload) -> Vec<ContentVersion> {
+fn versions(state: &ClusterState, kind: SecretOrConfigKind, payload: &SecretOrConfig) -> Vec<ContentVersion> {
     let now = now();
     let old = payload.old_contents.iter().rev();
     let old = old.map(|old| (old.revision, Some((now - old.replaced_at) / SECOND)));

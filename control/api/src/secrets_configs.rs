@@ -7,11 +7,12 @@ use hyper::body::Incoming;
 use serde_json::json;
 use skep_model::id::object_id;
 use skep_model::{
-    Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, SecretOrConfigId, UpdatePayload,
+    Change, CreateSecretOrConfig, RemoveSecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
+    SecretOrConfigSpec, UpdateSecretOrConfig,
 };
 use skep_orchestrator::labels::Scope;
 
-use crate::core::dto::secret_config::{PayloadDto, payload_dto};
+use crate::core::dto::secret_config::{SecretOrConfigDto, payload_dto};
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::core::{name_lookup, unsupported};
@@ -28,7 +29,7 @@ const TEMPLATING_SINCE: ApiVersion = ApiVersion::v1(37);
 /// Handles a request about secrets or configs. `rest` is the path after `/secrets` or `/configs`.
 pub async fn handle(
     api: &Api,
-    kind: PayloadKind,
+    kind: SecretOrConfigKind,
     method: &str,
     rest: &[&str],
     call: ApiRequest,
@@ -46,11 +47,11 @@ pub async fn handle(
 
 /// Lists secrets or configs. An object is listed if any id or name filter matches (swarmkit
 /// manager/controlapi/secret.go `ListSecrets`).
-fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
+fn list(api: &Api, kind: SecretOrConfigKind, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let allowed_keys: &[&str] = match kind {
-        PayloadKind::Secret => &["id", "name", "names", "label"],
-        PayloadKind::Config => &["id", "name", "label"],
+        SecretOrConfigKind::Secret => &["id", "name", "names", "label"],
+        SecretOrConfigKind::Config => &["id", "name", "label"],
     };
     let filters = filters(query, allowed_keys)?;
     let has_prefix =
@@ -59,7 +60,7 @@ fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
         .iter()
         .all(|key| filters.get(key).is_empty());
     let state = manager.state().borrow().clone();
-    let chosen = state.payloads(kind).values().filter(|payload| {
+    let chosen = state.secrets_or_configs(kind).values().filter(|payload| {
         let name = &payload.spec.name;
         let is_match = is_unfiltered
             || has_prefix("id", &payload.id)
@@ -67,27 +68,32 @@ fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
             || filters.get("names").contains(name);
         is_match && filters.matches_labels("label", &payload.spec.labels)
     });
-    let dtos: Vec<PayloadDto> = chosen.map(|payload| payload_dto(kind, payload)).collect();
+    let dtos: Vec<SecretOrConfigDto> = chosen.map(|payload| payload_dto(kind, payload)).collect();
     ok(&dtos)
 }
 
-async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+async fn inspect(api: &Api, kind: SecretOrConfigKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     ok(&payload_dto(kind, &payload))
 }
 
-fn scope(kind: PayloadKind) -> Scope {
+fn scope(kind: SecretOrConfigKind) -> Scope {
     match kind {
-        PayloadKind::Secret => Scope::Secret,
-        PayloadKind::Config => Scope::Config,
+        SecretOrConfigKind::Secret => Scope::Secret,
+        SecretOrConfigKind::Config => Scope::Config,
     }
 }
 
-async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut body: Incoming) -> ApiResult {
+async fn create(
+    api: &Api,
+    kind: SecretOrConfigKind,
+    version: Option<ApiVersion>,
+    mut body: Incoming,
+) -> ApiResult {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     let has_driver = unsupported::has_secret_driver(&value);
-    let spec: PayloadSpec = decode(value)?;
+    let spec: SecretOrConfigSpec = decode(value)?;
     if let Some(version) = version.filter(|version| spec.templating.is_some() && *version < TEMPLATING_SINCE)
     {
         let kind = kind.as_str();
@@ -96,44 +102,50 @@ async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut b
         )));
     }
     let manager = require_manager(api.daemon.membership())?;
-    if has_driver && kind == PayloadKind::Secret {
+    if has_driver && kind == SecretOrConfigKind::Secret {
         return Err(not_implemented("a secret driver"));
     }
     labels::check(api, scope(kind), &spec.labels, None)?;
     let id = SecretOrConfigId::from(object_id(rand::random()));
-    let change = CreatePayload {
+    let change = CreateSecretOrConfig {
         kind: kind.into(),
         id: id.clone(),
         spec,
     };
-    manager.propose(Change::CreatePayload(change)).await?;
+    manager.propose(Change::CreateSecretOrConfig(change)).await?;
     json_response(StatusCode::CREATED, &json!({"ID": id}))
 }
 
-async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, query: &Query) -> ApiResult {
-    let spec: PayloadSpec = read_json(body).await?;
+async fn update(
+    api: &Api,
+    kind: SecretOrConfigKind,
+    reference: &str,
+    body: Incoming,
+    query: &Query,
+) -> ApiResult {
+    let spec: SecretOrConfigSpec = read_json(body).await?;
     let version = query.get("version").parse();
     let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
     let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
     labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
-    let change = UpdatePayload {
+    let change = UpdateSecretOrConfig {
         kind: kind.into(),
         id: payload.id.clone(),
         version,
         spec,
     };
-    manager.propose(Change::UpdatePayload(change)).await?;
+    manager.propose(Change::UpdateSecretOrConfig(change)).await?;
     empty(StatusCode::OK)
 }
 
-async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+async fn remove(api: &Api, kind: SecretOrConfigKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
-    let change = RemovePayload {
+    let change = RemoveSecretOrConfig {
         kind: kind.into(),
         id: payload.id.clone(),
     };
-    manager.propose(Change::RemovePayload(change)).await?;
+    manager.propose(Change::RemoveSecretOrConfig(change)).await?;
     empty(StatusCode::NO_CONTENT)
 }

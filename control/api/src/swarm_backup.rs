@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use skep_model::api::backup::{KeyRequest, KeyResponse};
 use skep_model::id::object_id;
-use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec};
+use skep_model::{Change, CreateSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec};
 use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
 
@@ -62,16 +62,16 @@ async fn key(api: &Api, body: Incoming) -> ApiResult {
         None => {}
     }
     let key = BackupKey::new(rand::random()).text();
-    let change = CreatePayload {
-        kind: PayloadKind::Secret.into(),
+    let change = CreateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret.into(),
         id: object_id(rand::random()).into(),
-        spec: PayloadSpec {
+        spec: SecretOrConfigSpec {
             name: KEY_SECRET.to_string(),
             data: key.clone().into(),
-            ..PayloadSpec::default()
+            ..SecretOrConfigSpec::default()
         },
     };
-    manager.propose(Change::CreatePayload(change)).await?;
+    manager.propose(Change::CreateSecretOrConfig(change)).await?;
     ok(&KeyResponse { key, is_new: true })
 }
 

@@ -108,11 +108,11 @@ pub enum Change {
     #[prost(message, tag = "23")]
     FinishRootRotation(FinishRootRotation),
     #[prost(message, tag = "24")]
-    CreatePayload(CreatePayload),
+    CreateSecretOrConfig(CreateSecretOrConfig),
     #[prost(message, tag = "25")]
-    UpdatePayload(UpdatePayload),
+    UpdateSecretOrConfig(UpdateSecretOrConfig),
     #[prost(message, tag = "26")]
-    RemovePayload(RemovePayload),
+    RemoveSecretOrConfig(RemoveSecretOrConfig),
     #[prost(message, tag = "57")]
     UpdateContent(UpdateContent),
     #[prost(message, tag = "58")]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
 use crate::local_image::LocalImage;
-use crate::secret_config::{PayloadReference, configs, secrets};
+use crate::secret_config::{SecretOrConfigReference, configs, secrets};
 use crate::time::Nanos;
 
 /// The container options of a service. Mirrors moby api/types/swarm/container.go.
@@ -79,10 +79,10 @@ pub struct ContainerSpec {
     pub dns: Option<DnsConfig>,
     #[prost(message, repeated, tag = "21")]
     #[serde(with = "secrets", skip_serializing_if = "is_empty")]
-    pub secrets: Vec<PayloadReference>,
+    pub secrets: Vec<SecretOrConfigReference>,
     #[prost(message, repeated, tag = "22")]
     #[serde(with = "configs", skip_serializing_if = "is_empty")]
-    pub configs: Vec<PayloadReference>,
+    pub configs: Vec<SecretOrConfigReference>,
     /// The isolation mode. It is always `default`, because the other values are for Windows containers.
     #[prost(string, tag = "23")]
     #[serde(skip_serializing_if = "is_empty")]

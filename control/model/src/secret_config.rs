@@ -16,21 +16,21 @@ use crate::time::Timestamp;
 
 mod references;
 
-pub use references::{FileTarget, PayloadReference, configs, secrets};
+pub use references::{FileTarget, SecretOrConfigReference, configs, secrets};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
-pub enum PayloadKind {
+pub enum SecretOrConfigKind {
     Secret = 0,
     Config = 1,
 }
 
-impl PayloadKind {
+impl SecretOrConfigKind {
     /// The kind's name in messages for users.
     pub fn as_str(self) -> &'static str {
         match self {
-            PayloadKind::Secret => "secret",
-            PayloadKind::Config => "config",
+            SecretOrConfigKind::Secret => "secret",
+            SecretOrConfigKind::Config => "config",
         }
     }
 }
@@ -40,7 +40,7 @@ impl PayloadKind {
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[prost(skip_debug)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct PayloadSpec {
+pub struct SecretOrConfigSpec {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -55,22 +55,22 @@ pub struct PayloadSpec {
 }
 
 /// Leaves out the data, because debug output ends up in logs.
-impl fmt::Debug for PayloadSpec {
+impl fmt::Debug for SecretOrConfigSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PayloadSpec({}, {} bytes)", self.name, self.data.len())
+        write!(f, "SecretOrConfigSpec({}, {} bytes)", self.name, self.data.len())
     }
 }
 
 /// A stored secret or config. The state has a separate map for each kind.
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct Payload {
+pub struct SecretOrConfig {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
     /// Identifies the content in `spec`. The first revision is 0. A revision's content never changes.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
@@ -85,7 +85,7 @@ pub struct Payload {
     pub last_revision: u64,
 }
 
-impl Payload {
+impl SecretOrConfig {
     /// Returns the content of a revision, or `None` if the revision has expired or was revoked.
     pub fn content(&self, revision: u64) -> Option<&Bytes> {
         if revision == self.revision {
@@ -117,19 +117,19 @@ impl fmt::Debug for OldContent {
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct CreatePayload {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
+pub struct CreateSecretOrConfig {
+    #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
     #[prost(message, required, tag = "2")]
     pub id: SecretOrConfigId,
     #[prost(message, required, tag = "3")]
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
 }
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct UpdatePayload {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
+pub struct UpdateSecretOrConfig {
+    #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
     #[prost(message, required, tag = "2")]
     pub id: SecretOrConfigId,
@@ -138,7 +138,7 @@ pub struct UpdatePayload {
     pub version: u64,
     /// The new spec. The name cannot change, and the data may be omitted.
     #[prost(message, required, tag = "4")]
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
 }
 
 /// Replaces the content of a secret or config, revokes its old contents, or both.
@@ -146,7 +146,7 @@ pub struct UpdatePayload {
 #[prost(skip_debug)]
 #[prost(prost_path = "crate::wire")]
 pub struct UpdateContent {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
+    #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
     #[prost(message, required, tag = "2")]
     pub id: SecretOrConfigId,
@@ -174,8 +174,8 @@ pub struct ExpireContents {}
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct RemovePayload {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
+pub struct RemoveSecretOrConfig {
+    #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
     #[prost(message, required, tag = "2")]
     pub id: SecretOrConfigId,
@@ -184,10 +184,10 @@ pub struct RemovePayload {
 /// A secret or config that a node's tasks use. The node keeps this assignment only in memory.
 #[derive(Clone, Message)]
 #[prost(skip_debug)]
-pub struct PayloadAssignment {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
+pub struct SecretOrConfigAssignment {
+    #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
-    /// The [`PayloadReference::content_id`].
+    /// The [`SecretOrConfigReference::content_id`].
     #[prost(string, tag = "2")]
     pub id: String,
     #[prost(bytes = "bytes", tag = "3")]
@@ -196,25 +196,25 @@ pub struct PayloadAssignment {
     pub templating: String,
 }
 
-/// The key of a secret or config in [`crate::Assignments::payloads`].
-pub fn payload_key(kind: PayloadKind, id: &str) -> String {
+/// The key of a secret or config in [`crate::Assignments::secrets_and_configs`].
+pub fn secret_or_config_key(kind: SecretOrConfigKind, id: &str) -> String {
     format!("{}/{id}", kind.as_str())
 }
 
 /// Compares only the kind and id, which is cheap. Assignments are compared on every change of the swarm, and
 /// the id identifies the data.
-impl PartialEq for PayloadAssignment {
-    fn eq(&self, other: &PayloadAssignment) -> bool {
+impl PartialEq for SecretOrConfigAssignment {
+    fn eq(&self, other: &SecretOrConfigAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)
     }
 }
 
-impl fmt::Debug for PayloadAssignment {
+impl fmt::Debug for SecretOrConfigAssignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind().as_str();
         write!(
             f,
-            "PayloadAssignment({kind} {}, {} bytes)",
+            "SecretOrConfigAssignment({kind} {}, {} bytes)",
             self.id,
             self.data.len()
         )

@@ -32,8 +32,8 @@ pub fn validate_change(change: &Change) -> Result<(), Rejection> {
         Change::UpdateService(c) if !c.rollback => validate_service(&c.spec),
         Change::CreateNetwork(c) => network::validate_spec(&c.spec),
         Change::CreateFloatingIp(c) => floating_ip::validate_spec(&c.spec),
-        Change::CreatePayload(c) => secret_config::check_spec(c.kind(), &c.spec),
-        Change::UpdatePayload(c) if !c.spec.data.is_empty() => {
+        Change::CreateSecretOrConfig(c) => secret_config::check_spec(c.kind(), &c.spec),
+        Change::UpdateSecretOrConfig(c) if !c.spec.data.is_empty() => {
             secret_config::check_size(c.kind(), &c.spec.data)
         }
         Change::UpdateContent(c) => match &c.data {

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use skep_model::Payload;
+use skep_model::SecretOrConfig;
 
 use crate::state::ClusterState;
 
@@ -50,7 +50,7 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     }))
 }
 
-pub fn certificate(state: &ClusterState) -> Option<&Payload> {
+pub fn certificate(state: &ClusterState) -> Option<&SecretOrConfig> {
     let mut secrets = state.secrets.values();
     let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE_LABEL));
     found.map(|secret| &**secret)
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(settings(&state), Ok(None));
         state.cluster = Some(Arc::new(cluster));
         assert!(settings(&state).unwrap_err().contains("skep ui on"));
-        let mut secret = Payload::default();
+        let mut secret = SecretOrConfig::default();
         secret
             .spec
             .labels

@@ -27,7 +27,7 @@ pub enum By {
     /// The service id of a running task that has not been asked to stop and is not part of a job.
     RunsFor,
     /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
-    Payload,
+    SecretOrConfig,
     /// The VNI of a network, in decimal.
     Vni,
     /// A host name, middleware or load balancer that a service defines, in lower case.

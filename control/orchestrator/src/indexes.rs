@@ -36,7 +36,8 @@ impl Indexed for Task {
         if !has_ended(self) {
             keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
             keys.extend(
-                secret_config::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)),
+                secret_config::references(&self.spec.container)
+                    .map(|(_, used)| key(By::SecretOrConfig, &used.id)),
             );
         }
         keys.extend(mark(By::Gateway, gateway::is_gateway_task(self)));

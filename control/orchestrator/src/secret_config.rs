@@ -21,16 +21,16 @@ pub const MUTABLE_LABEL: &str = "skep.secret.mutable";
 
 /// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go,
 /// manager/controlapi/config.go).
-fn size_limit(kind: PayloadKind) -> usize {
+fn size_limit(kind: SecretOrConfigKind) -> usize {
     match kind {
-        PayloadKind::Secret => 500 * 1024,
-        PayloadKind::Config => 1000 * 1024,
+        SecretOrConfigKind::Secret => 500 * 1024,
+        SecretOrConfigKind::Config => 1000 * 1024,
     }
 }
 
 /// Checks the name and size of a secret or config. Does not check templates: a task reports template errors
 /// when it uses the data.
-pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
+pub fn check_spec(kind: SecretOrConfigKind, spec: &SecretOrConfigSpec) -> Result<(), Rejection> {
     let name = spec.name.as_bytes();
     let (Some(first), Some(last)) = (name.first(), name.last()) else {
         return Err(invalid("name must be provided"));
@@ -46,7 +46,7 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection
 }
 
 /// Checks the size of a secret's or config's content.
-pub fn check_size(kind: PayloadKind, data: &[u8]) -> Result<(), Rejection> {
+pub fn check_size(kind: SecretOrConfigKind, data: &[u8]) -> Result<(), Rejection> {
     let limit = size_limit(kind);
     if data.is_empty() || data.len() >= limit {
         let kind = kind.as_str();
@@ -58,7 +58,7 @@ pub fn check_size(kind: PayloadKind, data: &[u8]) -> Result<(), Rejection> {
 }
 
 /// Whether the secret or config is internal to Skep.
-pub fn is_internal(spec: &PayloadSpec) -> bool {
+pub fn is_internal(spec: &SecretOrConfigSpec) -> bool {
     let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
     spec.name == backup::KEY_SECRET
         || spec.name == dashboard::SECRET_NAME
@@ -66,7 +66,7 @@ pub fn is_internal(spec: &PayloadSpec) -> bool {
 }
 
 /// Refuses to replace the content of an internal secret or config, because Skep caches that content by id.
-pub fn check_replaceable(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
+pub fn check_replaceable(kind: SecretOrConfigKind, spec: &SecretOrConfigSpec) -> Result<(), Rejection> {
     if is_internal(spec) {
         return Err(invalid(format!(
             "Skep itself uses {} {}, so its content cannot be replaced",
@@ -80,7 +80,7 @@ pub fn check_replaceable(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Re
 /// Checks that each reference to a secret or config is complete and has its own target file (swarmkit
 /// manager/controlapi/service.go `validateSecretRefsSpec`).
 pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
-    let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
+    let mut targets: BTreeMap<(SecretOrConfigKind, &str), &str> = BTreeMap::new();
     for (kind, reference) in references(spec) {
         let kind_name = kind.as_str();
         if reference.id.is_empty() || reference.name.is_empty() {
@@ -105,17 +105,19 @@ pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &PayloadReference)> {
-    let secrets = spec.secrets.iter().map(|r| (PayloadKind::Secret, r));
-    secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
+pub fn references(
+    spec: &ContainerSpec,
+) -> impl Iterator<Item = (SecretOrConfigKind, &SecretOrConfigReference)> {
+    let secrets = spec.secrets.iter().map(|r| (SecretOrConfigKind::Secret, r));
+    secrets.chain(spec.configs.iter().map(|r| (SecretOrConfigKind::Config, r)))
 }
 
 /// Checks that each referenced secret and config exists and has the expected name (swarmkit
 /// manager/controlapi/service.go `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
-    for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let exists = |r: &PayloadReference| {
-            let found = state.payloads(kind).get(&r.id);
+    for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+        let exists = |r: &SecretOrConfigReference| {
+            let found = state.secrets_or_configs(kind).get(&r.id);
             found.is_some_and(|p| p.spec.name == r.name)
         };
         let missing: Vec<&str> = references(spec)
@@ -133,11 +135,11 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
 
 /// The secrets and configs that a node needs for a task. Leaves out any that were removed or revoked after
 /// the task was created.
-pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadAssignment> {
+pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = SecretOrConfigAssignment> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
-        let payload = state.payloads(kind).get(&reference.id)?;
+        let payload = state.secrets_or_configs(kind).get(&reference.id)?;
         let templating = payload.spec.templating.as_ref();
-        Some(PayloadAssignment {
+        Some(SecretOrConfigAssignment {
             kind: kind as i32,
             id: reference.content_id(),
             data: payload.content(reference.revision)?.clone(),

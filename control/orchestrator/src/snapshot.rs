@@ -50,9 +50,9 @@ struct Snapshot {
     #[prost(uint32, tag = "14")]
     last_ingress_index: u32,
     #[prost(message, repeated, tag = "15")]
-    secrets: Vec<Payload>,
+    secrets: Vec<SecretOrConfig>,
     #[prost(message, repeated, tag = "16")]
-    configs: Vec<Payload>,
+    configs: Vec<SecretOrConfig>,
     #[prost(message, repeated, tag = "17")]
     responses: Vec<ProposerRecord>,
     #[prost(message, repeated, tag = "26")]

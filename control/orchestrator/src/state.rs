@@ -32,8 +32,8 @@ pub struct ClusterState {
     pub floating_ips: Records<FloatingIp, FloatingIpId>,
     /// The shards of the deny list of published ports. No shard is empty.
     pub deny_list: Records<DenyShard>,
-    pub secrets: Records<Payload, SecretOrConfigId>,
-    pub configs: Records<Payload, SecretOrConfigId>,
+    pub secrets: Records<SecretOrConfig, SecretOrConfigId>,
+    pub configs: Records<SecretOrConfig, SecretOrConfigId>,
     /// The last node index that was assigned. It never decreases.
     pub last_node_index: u32,
     /// The last Raft id that was assigned. It never decreases.
@@ -79,17 +79,20 @@ impl ClusterState {
         self.networks.by(By::Name, &name.to_ascii_lowercase()).next()
     }
 
-    pub fn payloads(&self, kind: PayloadKind) -> &Records<Payload, SecretOrConfigId> {
+    pub fn secrets_or_configs(&self, kind: SecretOrConfigKind) -> &Records<SecretOrConfig, SecretOrConfigId> {
         match kind {
-            PayloadKind::Secret => &self.secrets,
-            PayloadKind::Config => &self.configs,
+            SecretOrConfigKind::Secret => &self.secrets,
+            SecretOrConfigKind::Config => &self.configs,
         }
     }
 
-    pub(crate) fn payloads_mut(&mut self, kind: PayloadKind) -> &mut Records<Payload, SecretOrConfigId> {
+    pub(crate) fn secrets_or_configs_mut(
+        &mut self,
+        kind: SecretOrConfigKind,
+    ) -> &mut Records<SecretOrConfig, SecretOrConfigId> {
         match kind {
-            PayloadKind::Secret => &mut self.secrets,
-            PayloadKind::Config => &mut self.configs,
+            SecretOrConfigKind::Secret => &mut self.secrets,
+            SecretOrConfigKind::Config => &mut self.configs,
         }
     }
 

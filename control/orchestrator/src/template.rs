@@ -19,7 +19,7 @@ mod value;
 
 use std::collections::BTreeMap;
 
-pub use functions::PayloadFunctions;
+pub use functions::SecretFunctions;
 pub use lex::TemplateError;
 use value::Value;
 
@@ -45,7 +45,7 @@ pub struct TemplateValues<'a> {
 pub fn expand(
     text: &str,
     values: &TemplateValues,
-    functions: Option<&dyn PayloadFunctions>,
+    functions: Option<&dyn SecretFunctions>,
 ) -> Result<String, TemplateError> {
     if !text.contains("{{") {
         return Ok(text.to_string());
@@ -99,7 +99,7 @@ fn root(values: &TemplateValues, is_payload: bool) -> Value {
         ),
     ];
     let name = if is_payload {
-        "*template.PayloadContext"
+        "*template.SecretContext"
     } else {
         "*template.Context"
     };

@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_gateway::core::table::Table;
 use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError, Manager};
-use skep_model::{PayloadKind, SecretOrConfigId};
+use skep_model::{SecretOrConfigId, SecretOrConfigKind};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
@@ -230,7 +230,7 @@ impl Controller {
                 }
                 let reason = "it was split into smaller orders";
                 self.store
-                    .remove(&context.state, PayloadKind::Secret, &order.id, reason)
+                    .remove(&context.state, SecretOrConfigKind::Secret, &order.id, reason)
                     .await?;
             }
             Step::Place {

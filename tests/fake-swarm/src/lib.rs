@@ -263,12 +263,12 @@ fn first_changes() -> Vec<Change> {
         mesh_seed: 7,
         ..Cluster::default()
     };
-    let payload = |kind: PayloadKind, name: &str| {
+    let payload = |kind: SecretOrConfigKind, name: &str| {
         let spec = serde_json::from_value(serde_json::json!({"Name": name, "Data": "YQ=="}));
         let id = format!("id-{name}");
         let kind = kind as i32;
         let spec = spec.expect("the spec is valid");
-        Change::CreatePayload(CreatePayload {
+        Change::CreateSecretOrConfig(CreateSecretOrConfig {
             id: id.into(),
             kind,
             spec,
@@ -290,8 +290,8 @@ fn first_changes() -> Vec<Change> {
             node: node(WORKER, "two", "192.0.2.2"),
         }),
         network("app", false),
-        payload(PayloadKind::Secret, "key"),
-        payload(PayloadKind::Config, "conf"),
+        payload(SecretOrConfigKind::Secret, "key"),
+        payload(SecretOrConfigKind::Config, "conf"),
         Change::CreateService(CreateService { id: id.into(), spec }),
     ]
 }

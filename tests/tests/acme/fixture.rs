@@ -100,7 +100,9 @@ impl Fixture {
             _running: running,
             _dir: dir,
         };
-        fixture.payload(PayloadKind::Config, "roots", &roots, &[]).await;
+        fixture
+            .payload(SecretOrConfigKind::Config, "roots", &roots, &[])
+            .await;
         fixture
             .service(
                 "gate",
@@ -120,8 +122,8 @@ impl Fixture {
         manager.propose(change).await.unwrap();
     }
 
-    async fn payload(&self, kind: PayloadKind, name: &str, data: &str, labels: &[(&str, &str)]) {
-        let spec = PayloadSpec {
+    async fn payload(&self, kind: SecretOrConfigKind, name: &str, data: &str, labels: &[(&str, &str)]) {
+        let spec = SecretOrConfigSpec {
             name: name.to_string(),
             data: data.to_string().into(),
             labels: owned(labels),
@@ -129,7 +131,7 @@ impl Fixture {
         };
         let kind = kind.into();
         let id = name.to_string();
-        self.propose(Change::CreatePayload(CreatePayload {
+        self.propose(Change::CreateSecretOrConfig(CreateSecretOrConfig {
             kind,
             id: id.into(),
             spec,
@@ -138,7 +140,7 @@ impl Fixture {
     }
 
     pub async fn secret(&self, name: &str, data: &str, labels: &[(&str, &str)]) {
-        self.payload(PayloadKind::Secret, name, data, labels).await;
+        self.payload(SecretOrConfigKind::Secret, name, data, labels).await;
     }
 
     async fn service(&self, name: &str, image: &str, labels: &[(&str, &str)]) {

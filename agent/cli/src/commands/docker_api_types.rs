@@ -1,14 +1,14 @@
 //! The fields of the Docker API's nodes, tasks and secrets that the CLI reads. The API omits empty fields.
 
 use serde::Deserialize;
-use skep_model::{NodeSpec, PayloadSpec};
+use skep_model::{NodeSpec, SecretOrConfigSpec};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Secret {
     #[serde(rename = "ID")]
     pub id: String,
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
 }
 
 #[derive(Deserialize)]

@@ -23,8 +23,8 @@ pub struct Project {
     pub services: BTreeMap<String, Service>,
     pub networks: BTreeMap<String, Network>,
     pub volumes: BTreeMap<String, Volume>,
-    pub secrets: BTreeMap<String, Payload>,
-    pub configs: BTreeMap<String, Payload>,
+    pub secrets: BTreeMap<String, SecretOrConfig>,
+    pub configs: BTreeMap<String, SecretOrConfig>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -317,7 +317,7 @@ pub struct Volume {
 /// A secret or config.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-pub struct Payload {
+pub struct SecretOrConfig {
     pub name: String,
     pub external: bool,
     pub file: String,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use serde::Serialize;
-use skep_model::{IpamConfig, Labels, PayloadKind, PayloadSpec, ServiceSpec};
+use skep_model::{IpamConfig, Labels, SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec};
 
 use super::project::Condition;
 
@@ -24,7 +24,7 @@ pub struct Stack {
     /// The networks that do not exist yet.
     pub new_networks: Vec<NetworkRequest>,
     /// The secrets and configs whose content comes from the project.
-    pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
+    pub secrets_and_configs: BTreeMap<(SecretOrConfigKind, String), SecretOrConfigSpec>,
 }
 
 pub struct StackService {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use skep_api::UnrecordedVolumes;
-use skep_model::{IpamConfig, Labels, PayloadKind, PayloadSpec, ServiceSpec, predefined_name};
+use skep_model::{IpamConfig, Labels, SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec, predefined_name};
 
 /// The swarm before the deployment.
 #[derive(Default)]
@@ -15,8 +15,8 @@ pub struct Swarm {
     pub services: Vec<Service>,
     /// The swarm's networks, and the manager's local ones.
     pub networks: Vec<Network>,
-    pub secrets: Vec<Payload>,
-    pub configs: Vec<Payload>,
+    pub secrets: Vec<SecretOrConfig>,
+    pub configs: Vec<SecretOrConfig>,
     pub volumes: UnrecordedVolumes,
     /// The names of all volumes on the nodes that responded, including volumes that the swarm has recorded.
     /// The set is filled only if some node did not respond, and the project has a volume that no service
@@ -38,10 +38,10 @@ impl Swarm {
         mounts.any(|mount| mount.source == volume)
     }
 
-    pub fn payload(&self, kind: PayloadKind, name: &str) -> Option<&Payload> {
+    pub fn payload(&self, kind: SecretOrConfigKind, name: &str) -> Option<&SecretOrConfig> {
         let payloads = match kind {
-            PayloadKind::Secret => &self.secrets,
-            PayloadKind::Config => &self.configs,
+            SecretOrConfigKind::Secret => &self.secrets,
+            SecretOrConfigKind::Config => &self.configs,
         };
         payloads.iter().find(|payload| payload.spec.name == name)
     }
@@ -166,9 +166,9 @@ pub struct Ipam {
 /// A secret or config.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Payload {
+pub struct SecretOrConfig {
     #[serde(rename = "ID")]
     pub id: String,
     pub version: Version,
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
 }

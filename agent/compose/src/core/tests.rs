@@ -5,7 +5,7 @@ mod progress;
 
 use serde_json::{Value, json};
 use skep_api::UnrecordedVolume;
-use skep_model::{PayloadKind, ServiceSpec};
+use skep_model::{SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::template::spec::expand_with_placeholders;
 
 use super::plan::{Action, Step, obsolete_services};
@@ -232,7 +232,7 @@ fn over_ssh_only_read_only_files_are_sent() {
     report.check().unwrap();
     let container = &stack.services[0].spec.task.container;
     assert!(container.mounts.is_empty() && constraints(&stack.services[0].spec).is_empty());
-    let config = &stack.payloads[&(PayloadKind::Config, container.configs[0].name.clone())];
+    let config = &stack.secrets_and_configs[&(SecretOrConfigKind::Config, container.configs[0].name.clone())];
     assert_eq!(config.data, "text");
     assert!(errors(bind("/project/app.conf", "/a", false), &swarm(), true).contains("Add :ro"));
     assert!(errors(bind("/project/src", "/a", true), &swarm(), true).contains("directories"));

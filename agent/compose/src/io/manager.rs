@@ -12,12 +12,12 @@ use skep_host::say_error;
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
 use skep_model::api::volumes::VolumeList;
-use skep_model::{PayloadKind, PayloadSpec, ServiceSpec};
+use skep_model::{SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec};
 
 use crate::core::image::Distribution;
 use crate::core::project::Project;
 use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
-use crate::core::swarm::{Payload, Service, Swarm, Task};
+use crate::core::swarm::{SecretOrConfig, Service, Swarm, Task};
 
 const LOG_LINES: usize = 10;
 /// The size of a log frame's header. The header's last four bytes are the frame's length.
@@ -141,8 +141,8 @@ pub async fn create_network(network: &NetworkRequest) -> anyhow::Result<()> {
 /// Compares new content with that of an existing secret or config. Unless `dry_run` is set, stores the
 /// content as a new version, which each service adopts in its next update.
 pub async fn put_content(
-    kind: PayloadKind,
-    spec: &PayloadSpec,
+    kind: SecretOrConfigKind,
+    spec: &SecretOrConfigSpec,
     dry_run: bool,
 ) -> anyhow::Result<ContentResponse> {
     let request = ContentRequest {
@@ -156,9 +156,9 @@ pub async fn put_content(
 
 /// Creates or updates a secret or config, and returns its id.
 pub async fn put_payload(
-    kind: PayloadKind,
-    spec: &PayloadSpec,
-    existing: Option<&Payload>,
+    kind: SecretOrConfigKind,
+    spec: &SecretOrConfigSpec,
+    existing: Option<&SecretOrConfig>,
 ) -> anyhow::Result<String> {
     let path = format!("/{}s", kind.as_str());
     let context = || format!("store {} {}", kind.as_str(), spec.name);

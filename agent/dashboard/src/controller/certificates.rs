@@ -121,7 +121,7 @@ fn is_manager(node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-    use skep_model::Payload;
+    use skep_model::SecretOrConfig;
     use skep_orchestrator::gateway::CERTIFICATE_LABEL;
 
     use super::*;
@@ -144,9 +144,9 @@ mod tests {
             params.not_before = date_time_ymd(1975, 1, 1);
             params.not_after = date_time_ymd(*year, 1, 1);
             let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
-            let mut secret = Payload {
+            let mut secret = SecretOrConfig {
                 id: format!("{name}{year}").into(),
-                ..Payload::default()
+                ..SecretOrConfig::default()
             };
             secret
                 .spec

@@ -4,10 +4,12 @@
 
 use bytes::Bytes;
 use skep_model::desired_state::DesiredState;
-use skep_model::{ContainerSpec, FileTarget, PayloadKind, SecretOrConfigId, TaskAssignment, payload_key};
+use skep_model::{
+    ContainerSpec, FileTarget, SecretOrConfigId, SecretOrConfigKind, TaskAssignment, secret_or_config_key,
+};
 use skep_orchestrator::secret_config::references;
 use skep_orchestrator::template::spec::{ExpandError, expand_spec};
-use skep_orchestrator::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
+use skep_orchestrator::template::{SecretFunctions, TemplateError, TemplateValues, expand};
 
 /// Directory for secrets whose target is not an absolute path.
 const SECRETS_DIR: &str = "/run/secrets";
@@ -75,8 +77,8 @@ pub fn files(
         let id = reference.id.clone();
         let Some(assignment) = desired
             .assignments
-            .payloads
-            .get(&payload_key(kind, &reference.content_id()))
+            .secrets_and_configs
+            .get(&secret_or_config_key(kind, &reference.content_id()))
         else {
             return Err(SecretFileError::Missing { kind: kind_name, id });
         };
@@ -126,11 +128,11 @@ fn parse_owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, Secre
 
 /// Returns the file's path in the container (moby daemon/container/container_unix.go `getSecretTargetPath`,
 /// `getConfigTargetPath`).
-fn target_path(kind: PayloadKind, file: &FileTarget) -> String {
+fn target_path(kind: SecretOrConfigKind, file: &FileTarget) -> String {
     match kind {
         _ if file.name.starts_with('/') => file.name.clone(),
-        PayloadKind::Secret => format!("{SECRETS_DIR}/{}", file.name),
-        PayloadKind::Config => format!("/{}", file.name),
+        SecretOrConfigKind::Secret => format!("{SECRETS_DIR}/{}", file.name),
+        SecretOrConfigKind::Config => format!("/{}", file.name),
     }
 }
 
@@ -143,7 +145,7 @@ struct TemplateFunctions<'a> {
 }
 
 impl TemplateFunctions<'_> {
-    fn data(&self, kind: PayloadKind, target: &str) -> Result<String, String> {
+    fn data(&self, kind: SecretOrConfigKind, target: &str) -> Result<String, String> {
         let task_refs = references(self.spec).filter(|(k, _)| *k == kind);
         let reference = task_refs
             .map(|(_, reference)| reference)
@@ -153,20 +155,20 @@ impl TemplateFunctions<'_> {
         let assignment = self
             .desired
             .assignments
-            .payloads
-            .get(&payload_key(kind, &reference.content_id()));
+            .secrets_and_configs
+            .get(&secret_or_config_key(kind, &reference.content_id()));
         let assignment = assignment.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
         Ok(String::from_utf8_lossy(&assignment.data).into_owned())
     }
 }
 
-impl PayloadFunctions for TemplateFunctions<'_> {
+impl SecretFunctions for TemplateFunctions<'_> {
     fn secret(&self, target: &str) -> Result<String, String> {
-        self.data(PayloadKind::Secret, target)
+        self.data(SecretOrConfigKind::Secret, target)
     }
 
     fn config(&self, target: &str) -> Result<String, String> {
-        self.data(PayloadKind::Config, target)
+        self.data(SecretOrConfigKind::Config, target)
     }
 
     fn env(&self, name: &str) -> String {
@@ -180,18 +182,18 @@ impl PayloadFunctions for TemplateFunctions<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use skep_model::{Assignments, PayloadAssignment, PayloadReference};
+    use skep_model::{Assignments, SecretOrConfigAssignment, SecretOrConfigReference};
 
     use super::*;
 
-    fn reference(id: &str, name: &str) -> PayloadReference {
+    fn reference(id: &str, name: &str) -> SecretOrConfigReference {
         let file = FileTarget {
             name: name.into(),
             uid: "7".into(),
             gid: "8".into(),
             mode: 0o100_440,
         };
-        PayloadReference {
+        SecretOrConfigReference {
             id: id.into(),
             name: id.into(),
             file: Some(file),
@@ -200,8 +202,8 @@ mod tests {
     }
 
     fn desired() -> DesiredState {
-        let item = |kind: PayloadKind, id: &str, data: &str, templating: &str| {
-            Assignments::single(PayloadAssignment {
+        let item = |kind: SecretOrConfigKind, id: &str, data: &str, templating: &str| {
+            Assignments::single(SecretOrConfigAssignment {
                 kind: kind as i32,
                 id: id.into(),
                 data: Bytes::from(data.to_string()),
@@ -210,10 +212,10 @@ mod tests {
         };
         let template = "{{.Service.Name}} {{secret \"key\"}} {{env \"A\"}}";
         let items = [
-            item(PayloadKind::Secret, "s1", "hunter2", ""),
-            item(PayloadKind::Config, "c1", template, "golang"),
-            item(PayloadKind::Config, "c2", "{{secret \"other\"}}", "golang"),
-            item(PayloadKind::Config, "c3", "{{ x }}", "jinja"),
+            item(SecretOrConfigKind::Secret, "s1", "hunter2", ""),
+            item(SecretOrConfigKind::Config, "c1", template, "golang"),
+            item(SecretOrConfigKind::Config, "c2", "{{secret \"other\"}}", "golang"),
+            item(SecretOrConfigKind::Config, "c3", "{{ x }}", "jinja"),
         ];
         DesiredState {
             assignments: Arc::new(items.into_iter().collect()),

@@ -168,16 +168,16 @@ fn missing_dependencies<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<
         let what = format!("network {}", network.spec.name);
         missing.push((id.as_str(), what, Change::CreateNetwork(create)));
     }
-    for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let payloads = from.payloads(kind).iter();
-        for (id, payload) in payloads.filter(|(id, _)| !skep.payloads(kind).contains_key(*id)) {
-            let create = CreatePayload {
+    for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+        let payloads = from.secrets_or_configs(kind).iter();
+        for (id, payload) in payloads.filter(|(id, _)| !skep.secrets_or_configs(kind).contains_key(*id)) {
+            let create = CreateSecretOrConfig {
                 kind: kind.into(),
                 id: id.clone(),
                 spec: payload.spec.clone(),
             };
             let what = format!("{} {}", kind.as_str(), payload.spec.name);
-            missing.push((id.as_str(), what, Change::CreatePayload(create)));
+            missing.push((id.as_str(), what, Change::CreateSecretOrConfig(create)));
         }
     }
     missing

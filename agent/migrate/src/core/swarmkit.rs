@@ -35,7 +35,7 @@ pub struct OldSwarm {
     pub nodes: Vec<Node>,
     /// The networks. Their specs include the subnets that the old swarm allocated.
     pub networks: Vec<Network>,
-    pub payloads: Vec<(PayloadKind, Payload)>,
+    pub secrets_and_configs: Vec<(SecretOrConfigKind, SecretOrConfig)>,
     pub services: Vec<OldService>,
     pub tasks: Vec<OldTask>,
     /// The titles of all objects by id, including those that are not migrated.
@@ -77,8 +77,12 @@ impl OldSwarm {
             Kind::Cluster => self.cluster = reader.read_lossy(cluster::cluster),
             Kind::Node => self.nodes.push(reader.read_lossy(node::node)),
             Kind::Network => self.networks.extend(reader.read_strict(network::network)),
-            Kind::Secret => self.payloads.extend(reader.read_strict(shared_messages::secret)),
-            Kind::Config => self.payloads.extend(reader.read_strict(shared_messages::config)),
+            Kind::Secret => self
+                .secrets_and_configs
+                .extend(reader.read_strict(shared_messages::secret)),
+            Kind::Config => self
+                .secrets_and_configs
+                .extend(reader.read_strict(shared_messages::config)),
             Kind::Service => self.services.extend(reader.read_strict(service::service)),
             Kind::Task => self.tasks.push(reader.read_lossy(task::task)),
             Kind::Volume | Kind::Resource | Kind::Extension => {

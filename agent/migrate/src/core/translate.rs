@@ -205,18 +205,18 @@ impl Builder<'_> {
     }
 
     fn create_secrets_and_configs(&mut self) {
-        for (kind, payload) in &self.old.payloads {
-            let create = CreatePayload {
+        for (kind, payload) in &self.old.secrets_and_configs {
+            let create = CreateSecretOrConfig {
                 kind: (*kind).into(),
                 id: payload.id.clone(),
                 spec: payload.spec.clone(),
             };
-            if let Err(reason) = self.apply(Change::CreatePayload(create)) {
+            if let Err(reason) = self.apply(Change::CreateSecretOrConfig(create)) {
                 self.add_loss(Loss::Objects, &payload.id, &reason);
             }
             let stored = match kind {
-                PayloadKind::Secret => &mut self.state.secrets,
-                PayloadKind::Config => &mut self.state.configs,
+                SecretOrConfigKind::Secret => &mut self.state.secrets,
+                SecretOrConfigKind::Config => &mut self.state.configs,
             };
             if let Some(created) = stored.get_mut(&payload.id) {
                 Arc::make_mut(created).meta.created_at = payload.meta.created_at;

@@ -98,7 +98,7 @@ impl Comparison<'_> {
             self.replaced.insert(dependency.clone());
             self.difference.steps.push(match dependency {
                 Dependency::Network(name) => Step::RemoveNetwork(name),
-                Dependency::Payload(kind, name) => Step::RemovePayload(kind, name),
+                Dependency::SecretOrConfig(kind, name) => Step::RemoveSecretOrConfig(kind, name),
             });
         }
     }
@@ -139,26 +139,27 @@ impl Comparison<'_> {
     }
 
     fn compare_secrets_and_configs(&mut self) {
-        let current = &self.current.payloads;
-        let desired = &self.desired.objects.payloads;
+        let current = &self.current.secrets_and_configs;
+        let desired = &self.desired.objects.secrets_and_configs;
         for (key, spec) in desired {
-            let is_same =
-                |existing: &PayloadSpec| existing.data == spec.data && existing.templating == spec.templating;
+            let is_same = |existing: &SecretOrConfigSpec| {
+                existing.data == spec.data && existing.templating == spec.templating
+            };
             match current.get(key) {
                 Some(existing) if existing == spec => {}
                 Some(existing) if is_same(existing) => {
-                    let step = Step::LabelPayload(key.0, spec.clone());
+                    let step = Step::LabelSecretOrConfig(key.0, spec.clone());
                     self.difference.steps.push(step);
                 }
                 _ => {
-                    let step = Step::CreatePayload(key.0, spec.clone());
-                    self.create(Dependency::Payload(key.0, key.1.clone()), step);
+                    let step = Step::CreateSecretOrConfig(key.0, spec.clone());
+                    self.create(Dependency::SecretOrConfig(key.0, key.1.clone()), step);
                 }
             }
         }
         for key in current.keys() {
             if self.scope.is_everything() && !desired.contains_key(key) {
-                self.remove(Dependency::Payload(key.0, key.1.clone()));
+                self.remove(Dependency::SecretOrConfig(key.0, key.1.clone()));
             }
         }
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use skep_client::json::text;
 use skep_host::say;
-use skep_model::{ClusterSpec, PayloadKind, ServiceSpec};
+use skep_model::{ClusterSpec, SecretOrConfigKind, ServiceSpec};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::engine_api::{EngineApi, EngineApiError};
@@ -60,7 +60,7 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
         say!("  Docker refuses: {error}");
         // A failed removal is not an error, because a service that never moved to Skep may still use the
         // object.
-        if !matches!(step, Step::RemovePayload(..) | Step::RemoveNetwork(_)) {
+        if !matches!(step, Step::RemoveSecretOrConfig(..) | Step::RemoveNetwork(_)) {
             failures.push(format!("{step}: {error}"));
         }
     }
@@ -111,16 +111,16 @@ async fn apply_step(api: &EngineApi, step: &Step) -> anyhow::Result<()> {
             update_service(api, spec, 1).await?;
             wait_until_stopped(api, spec).await
         }
-        Step::RemovePayload(kind, name) => remove(api, collection_path(*kind), name).await,
+        Step::RemoveSecretOrConfig(kind, name) => remove(api, collection_path(*kind), name).await,
         Step::RemoveNetwork(name) => retry_rejected(async || remove(api, "/networks", name).await).await,
         Step::CreateNetwork(spec) => {
             retry_rejected(async || api.post("/networks/create", &network_body(spec), None).await).await
         }
-        Step::CreatePayload(kind, spec) => {
+        Step::CreateSecretOrConfig(kind, spec) => {
             let path = format!("{}/create", collection_path(*kind));
             api.post(&path, &json!(spec), None).await
         }
-        Step::LabelPayload(kind, spec) => {
+        Step::LabelSecretOrConfig(kind, spec) => {
             let path = object_path(api, collection_path(*kind), &spec.name).await?;
             api.update(&path, None, |current| current["Labels"] = json!(spec.labels))
                 .await
@@ -171,8 +171,8 @@ async fn with_ids(api: &EngineApi, spec: &ServiceSpec) -> anyhow::Result<Value> 
     let mut spec = spec.clone();
     let container = &mut spec.task.container;
     let all = [
-        (PayloadKind::Secret, &mut container.secrets),
-        (PayloadKind::Config, &mut container.configs),
+        (SecretOrConfigKind::Secret, &mut container.secrets),
+        (SecretOrConfigKind::Config, &mut container.configs),
     ];
     for (kind, references) in all {
         for reference in references {
@@ -215,10 +215,10 @@ async fn retry_rejected(call: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::R
     }
 }
 
-fn collection_path(kind: PayloadKind) -> &'static str {
+fn collection_path(kind: SecretOrConfigKind) -> &'static str {
     match kind {
-        PayloadKind::Secret => "/secrets",
-        PayloadKind::Config => "/configs",
+        SecretOrConfigKind::Secret => "/secrets",
+        SecretOrConfigKind::Config => "/configs",
     }
 }
 

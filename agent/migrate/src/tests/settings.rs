@@ -104,7 +104,7 @@ fn secrets_and_configs_are_the_same_byte_by_byte() {
             let shown = recording.api(page);
             assert_eq!(stored.len(), list(&shown).len(), "{recording:?}");
             for shown in list(&shown) {
-                let mut expected: PayloadSpec = from_value(shown["Spec"].clone()).unwrap();
+                let mut expected: SecretOrConfigSpec = from_value(shown["Spec"].clone()).unwrap();
                 match expected.name.as_str() {
                     "bytes" => expected.data = (0..=255).collect(),
                     "later" => expected.data = "after the snapshot".into(),

@@ -29,7 +29,7 @@ fn service<'a>(state: &'a mut ClusterState, name: &str) -> Edit<'a, Service, Ser
     state.services.edit(&id).unwrap()
 }
 
-fn secret<'a>(state: &'a mut ClusterState, name: &str) -> &'a mut PayloadSpec {
+fn secret<'a>(state: &'a mut ClusterState, name: &str) -> &'a mut SecretOrConfigSpec {
     let mut secrets = state.secrets.values_mut();
     &mut Arc::make_mut(secrets.find(|secret| secret.spec.name == name).unwrap()).spec
 }

@@ -6,7 +6,7 @@ use skep_acme::core::certificate::Certificate;
 use skep_acme::core::inventory::{Order, StoredCertificate};
 use skep_acme::core::names::from_title;
 use skep_acme::core::order_progress::Progress;
-use skep_model::PayloadSpec;
+use skep_model::SecretOrConfigSpec;
 
 use super::*;
 
@@ -40,7 +40,7 @@ fn reports_expiring_certificate() {
     let order = Order {
         id: "o".into(),
         version: 1,
-        spec: PayloadSpec::default(),
+        spec: SecretOrConfigSpec::default(),
         names: from_title("a.example.com"),
         progress: Progress::new("https://ca").failed("port 80 is closed", 0, None),
     };

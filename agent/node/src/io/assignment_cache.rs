@@ -173,7 +173,7 @@ impl AssignmentCache {
             index: desired.index,
             assignments: Assignments {
                 deny_list,
-                payloads: BTreeMap::new(),
+                secrets_and_configs: BTreeMap::new(),
                 certificates: BTreeMap::new(),
                 repositories: BTreeMap::new(),
                 ..(*desired.assignments).clone()
@@ -197,7 +197,7 @@ fn changed_shards(old: &DenyList, new: &DenyList) -> DenyList {
 mod tests {
     use std::fs;
 
-    use skep_model::{CertificateAssignment, PayloadAssignment, PeerAssignment, RepositoryAssignment};
+    use skep_model::{CertificateAssignment, PeerAssignment, RepositoryAssignment, SecretOrConfigAssignment};
     use skep_sim::{Crash, Failure, Fault, Image, SeededRng, SimDisk};
 
     use super::*;
@@ -306,10 +306,10 @@ mod tests {
     #[test]
     fn secrets_never_touch_the_disk() {
         let dir = tempfile::tempdir().unwrap();
-        let secret = PayloadAssignment {
+        let secret = SecretOrConfigAssignment {
             id: "s1".into(),
             data: "hunter2".into(),
-            ..PayloadAssignment::default()
+            ..SecretOrConfigAssignment::default()
         };
         let certificate = CertificateAssignment {
             id: "c1".into(),

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, StringEnum, Timestamp};
+use skep_model::{
+    Network, Node, SecretOrConfig, SecretOrConfigKind, Service, ServiceMode, StringEnum, Timestamp,
+};
 use skep_orchestrator::state::{ClusterState, RecordKey, Records};
 
 use super::filter::Filters;
@@ -70,9 +72,9 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     let mut events = diff("network", &old.networks, &new.networks, now, &network);
     events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
     events.extend(diff("service", &old.services, &new.services, now, &service));
-    for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let old = old.payloads(kind);
-        let new = new.payloads(kind);
+    for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+        let old = old.secrets_or_configs(kind);
+        let new = new.secrets_or_configs(kind);
         events.extend(diff(kind.as_str(), old, new, now, &payload));
     }
     events
@@ -125,7 +127,10 @@ fn network(old: Option<&Network>, network: &Network) -> Option<(Timestamp, BTree
         .then(|| (network.meta.created_at, BTreeMap::from([name])))
 }
 
-fn payload(_: Option<&Payload>, payload: &Payload) -> Option<(Timestamp, BTreeMap<String, String>)> {
+fn payload(
+    _: Option<&SecretOrConfig>,
+    payload: &SecretOrConfig,
+) -> Option<(Timestamp, BTreeMap<String, String>)> {
     let name = ("name".to_string(), payload.spec.name.clone());
     Some((payload.meta.updated_at, BTreeMap::from([name])))
 }

@@ -88,12 +88,15 @@ pub fn network<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a Arc<N
 
 pub fn payload<'a>(
     state: &'a ClusterState,
-    kind: PayloadKind,
+    kind: SecretOrConfigKind,
     reference: &str,
-) -> Result<&'a Arc<Payload>, FindError> {
-    find(kind.as_str(), state.payloads(kind), reference, |payload| {
-        &payload.spec.name
-    })
+) -> Result<&'a Arc<SecretOrConfig>, FindError> {
+    find(
+        kind.as_str(),
+        state.secrets_or_configs(kind),
+        reference,
+        |payload| &payload.spec.name,
+    )
 }
 
 /// Finds a floating IP by address, with or without its prefix length, or by id.

@@ -69,14 +69,14 @@ impl Reassembler {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::PayloadAssignment;
+    use skep_model::SecretOrConfigAssignment;
 
     use super::*;
 
     fn content(len: usize) -> ManagerMessage {
-        ManagerMessage::Content(PayloadAssignment {
+        ManagerMessage::Content(SecretOrConfigAssignment {
             data: vec![7; len].into(),
-            ..PayloadAssignment::default()
+            ..SecretOrConfigAssignment::default()
         })
     }
 

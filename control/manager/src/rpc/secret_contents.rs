@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload_key};
+use skep_model::{AssignmentsKind, AssignmentsMessage, SecretOrConfigAssignment, secret_or_config_key};
 
 use super::wire::{CachedContents, ManagerMessage};
 
@@ -27,7 +27,7 @@ pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMes
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();
-    for (key, assignment) in &mut assignments.changes.put.payloads {
+    for (key, assignment) in &mut assignments.changes.put.secrets_and_configs {
         if !cached.contains(key) {
             messages.push(ManagerMessage::Content(assignment.clone()));
         }
@@ -53,9 +53,11 @@ impl ContentCache {
         }
     }
 
-    pub fn add(&mut self, assignment: PayloadAssignment) {
-        self.0
-            .insert(payload_key(assignment.kind(), &assignment.id), assignment.data);
+    pub fn add(&mut self, assignment: SecretOrConfigAssignment) {
+        self.0.insert(
+            secret_or_config_key(assignment.kind(), &assignment.id),
+            assignment.data,
+        );
     }
 
     /// Fills in the content of each secret and config in the assignments. Forgets the contents that the node
@@ -66,7 +68,7 @@ impl ContentCache {
     pub fn fill(&mut self, assignments: &mut AssignmentsMessage) -> Result<(), MissingContent> {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
-        for (key, assignment) in &mut changes.put.payloads {
+        for (key, assignment) in &mut changes.put.secrets_and_configs {
             assignment.data = self
                 .0
                 .get(key)
@@ -74,8 +76,8 @@ impl ContentCache {
                 .clone();
         }
         self.0.retain(|key, _| match is_complete {
-            true => changes.put.payloads.contains_key(key),
-            false => !changes.removed.payloads.contains_key(key),
+            true => changes.put.secrets_and_configs.contains_key(key),
+            false => !changes.removed.secrets_and_configs.contains_key(key),
         });
         Ok(())
     }
@@ -84,7 +86,7 @@ impl ContentCache {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use skep_model::{Assignments, MAX_MESSAGE_SIZE, PayloadKind};
+    use skep_model::{Assignments, MAX_MESSAGE_SIZE, SecretOrConfigKind};
 
     use super::*;
     use crate::rpc::wire::ManagerToNode;
@@ -92,8 +94,8 @@ mod tests {
     static DATA: [u8; 950 << 10] = [7; 950 << 10];
 
     fn configs(numbers: std::ops::Range<u32>) -> Assignments {
-        let item = |number| PayloadAssignment {
-            kind: PayloadKind::Config as i32,
+        let item = |number| SecretOrConfigAssignment {
+            kind: SecretOrConfigKind::Config as i32,
             id: format!("c{number}"),
             data: Bytes::from_static(&DATA),
             templating: String::new(),
@@ -129,7 +131,7 @@ mod tests {
                     assert!(
                         set.changes
                             .put
-                            .payloads
+                            .secrets_and_configs
                             .values()
                             .all(|item| item.data.len() == DATA.len())
                     );

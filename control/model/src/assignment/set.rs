@@ -18,7 +18,7 @@ use super::{
 };
 use crate::deny_list::{DenyShard, TrustedProxyAssignment};
 use crate::policy::RestrictedPortsAssignment;
-use crate::secret_config::{PayloadAssignment, payload_key};
+use crate::secret_config::{SecretOrConfigAssignment, secret_or_config_key};
 use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
 use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
@@ -176,7 +176,7 @@ items! {
     /// The network attachments of this node's standalone containers.
     attachments: AttachmentId => AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
-    payloads: String => PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
+    secrets_and_configs: String => SecretOrConfigAssignment = "11", |payload| secret_or_config_key(payload.kind(), &payload.id);
     /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and
     /// `challenges`.
     gateways: ServiceId => GatewayAssignment = "12", |gateway| gateway.service_id.clone();

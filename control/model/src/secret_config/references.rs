@@ -14,7 +14,7 @@ use crate::json::is_empty;
 /// A service's use of a secret or config.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct PayloadReference {
+pub struct SecretOrConfigReference {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,
     #[prost(string, tag = "2")]
@@ -26,7 +26,7 @@ pub struct PayloadReference {
     pub revision: u64,
 }
 
-impl PayloadReference {
+impl SecretOrConfigReference {
     /// The id of the referenced content in a node's assignments. It depends on the revision, because a node
     /// needs two revisions of the same secret or config during an update.
     pub fn content_id(&self) -> String {
@@ -79,9 +79,12 @@ struct ReferenceJson {
 pub mod secrets {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::{PayloadReference, ReferenceJson};
+    use super::{ReferenceJson, SecretOrConfigReference};
 
-    pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(
+        list: &[SecretOrConfigReference],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(list.iter().cloned().map(|reference| ReferenceJson {
             file: reference.file,
             secret_id: reference.id,
@@ -92,9 +95,9 @@ pub mod secrets {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
-    ) -> Result<Vec<PayloadReference>, D::Error> {
+    ) -> Result<Vec<SecretOrConfigReference>, D::Error> {
         let list = Vec::<ReferenceJson>::deserialize(deserializer)?;
-        let reference = |json: ReferenceJson| PayloadReference {
+        let reference = |json: ReferenceJson| SecretOrConfigReference {
             id: json.secret_id,
             name: json.secret_name,
             file: json.file,
@@ -109,9 +112,12 @@ pub mod configs {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::{PayloadReference, ReferenceJson};
+    use super::{ReferenceJson, SecretOrConfigReference};
 
-    pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(
+        list: &[SecretOrConfigReference],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(list.iter().cloned().map(|reference| ReferenceJson {
             file: reference.file,
             config_id: reference.id,
@@ -123,12 +129,12 @@ pub mod configs {
     /// The error messages match moby daemon/cluster/convert/container.go `configReferencesToGRPC`.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
-    ) -> Result<Vec<PayloadReference>, D::Error> {
+    ) -> Result<Vec<SecretOrConfigReference>, D::Error> {
         let list = Vec::<ReferenceJson>::deserialize(deserializer)?;
         let reference = |json: ReferenceJson| match (&json.file, &json.runtime) {
             (None, None) => Err("either File or Runtime should be set"),
             (Some(_), Some(_)) => Err("cannot specify both File and Runtime"),
-            _ => Ok(PayloadReference {
+            _ => Ok(SecretOrConfigReference {
                 id: json.config_id,
                 name: json.config_name,
                 file: json.file,

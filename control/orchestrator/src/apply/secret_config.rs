@@ -17,30 +17,32 @@ use crate::state::ClusterState;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> ApplyResult {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateSecretOrConfig) -> ApplyResult {
     let kind = c.kind();
     let name = &c.spec.name;
-    let existing = state.payloads(kind);
-    let is_taken = |p: &Arc<Payload>| p.spec.name.eq_ignore_ascii_case(name);
+    let existing = state.secrets_or_configs(kind);
+    let is_taken = |p: &Arc<SecretOrConfig>| p.spec.name.eq_ignore_ascii_case(name);
     if existing.contains_key(&c.id) || existing.values().any(is_taken) {
         return Err(duplicate(kind.as_str(), name));
     }
-    let payload = Payload {
+    let payload = SecretOrConfig {
         id: c.id.clone(),
         meta: at.new_meta(),
         spec: c.spec.clone(),
-        ..Payload::default()
+        ..SecretOrConfig::default()
     };
-    state.payloads_mut(kind).insert(c.id.clone(), Arc::new(payload));
+    state
+        .secrets_or_configs_mut(kind)
+        .insert(c.id.clone(), Arc::new(payload));
     Ok(Applied::default())
 }
 
 /// Updates the labels and the content. Unchanged content is always accepted, because every
 /// `docker stack deploy` resends all secrets and configs in full.
-pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> ApplyResult {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateSecretOrConfig) -> ApplyResult {
     const ONLY_LABELS: &str = "only updates to Labels are allowed";
     let kind = c.kind();
-    let found = state.payloads_mut(kind).get_mut(&c.id);
+    let found = state.secrets_or_configs_mut(kind).get_mut(&c.id);
     let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     let name = &payload.spec.name;
     if c.spec.name != *name {
@@ -55,7 +57,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> 
                 kind.as_str()
             )));
         }
-        if kind == PayloadKind::Secret && labels::flag(&c.spec.labels, MUTABLE_LABEL) != Some(true) {
+        if kind == SecretOrConfigKind::Secret && labels::flag(&c.spec.labels, MUTABLE_LABEL) != Some(true) {
             return Err(invalid(format!(
                 "{ONLY_LABELS}: to replace the content of secret {name}, give it the label {MUTABLE_LABEL}=true, or run 'skep secret update {name} FILE'"
             )));
@@ -74,7 +76,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> 
 /// Replaces or revokes content, and updates the services if the command requests it.
 pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateContent) -> ApplyResult {
     let kind = c.kind();
-    let found = state.payloads_mut(kind).get_mut(&c.id);
+    let found = state.secrets_or_configs_mut(kind).get_mut(&c.id);
     let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     if c.data.as_ref().is_some_and(|data| *data != payload.spec.data) {
         check_replaceable(kind, &payload.spec)?;
@@ -101,7 +103,7 @@ pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateCont
 
 /// Makes `data` the current content. If the same content is already stored, its revision is reused, so the
 /// tasks that use it are not replaced.
-fn store_content(payload: &mut Payload, at: ApplyContext, data: &Bytes) {
+fn store_content(payload: &mut SecretOrConfig, at: ApplyContext, data: &Bytes) {
     payload.written_index = at.index;
     if payload.spec.data == *data {
         return;
@@ -141,7 +143,7 @@ fn roll_out(state: &mut ClusterState, at: ApplyContext, old: &Service) {
 
 pub fn expire_contents(state: &mut ClusterState, at: ApplyContext) -> ApplyResult {
     for (kind, id, revision) in revisions::expired(state, at.now) {
-        if let Some(payload) = state.payloads_mut(kind).get_mut(&id).map(Arc::make_mut) {
+        if let Some(payload) = state.secrets_or_configs_mut(kind).get_mut(&id).map(Arc::make_mut) {
             payload.old_contents.retain(|old| old.revision != revision);
             at.touch(&mut payload.meta);
         }
@@ -151,9 +153,9 @@ pub fn expire_contents(state: &mut ClusterState, at: ApplyContext) -> ApplyResul
 
 /// Removes a secret or config unless a service uses it. Ignores tasks of removed services, so that
 /// `docker stack rm` succeeds at once.
-pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> ApplyResult {
+pub fn remove(state: &mut ClusterState, c: &RemoveSecretOrConfig) -> ApplyResult {
     let kind = c.kind();
-    let payload = state.payloads(kind).get(&c.id);
+    let payload = state.secrets_or_configs(kind).get(&c.id);
     let payload = payload.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     let uses = |spec: &ServiceSpec| references(&spec.task.container).any(|(k, r)| k == kind && r.id == c.id);
     let users: Vec<&str> = state
@@ -171,6 +173,6 @@ pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> ApplyResult {
             users.join(", ")
         )));
     }
-    state.payloads_mut(kind).remove(&c.id);
+    state.secrets_or_configs_mut(kind).remove(&c.id);
     Ok(Applied::default())
 }

@@ -68,7 +68,7 @@ impl<'a> StaleSet<'a> {
         let keys = keys
             .chain(stale.networks.iter().map(|id| (By::Network, id.as_str())))
             .chain(respecified.map(|id| (By::Service, id.as_str())))
-            .chain(payloads.map(|id| (By::Payload, id.as_str())))
+            .chain(payloads.map(|id| (By::SecretOrConfig, id.as_str())))
             .chain(moves.map(|volume_move| (By::Node, volume_move.from.as_str())));
         for (by, id) in keys {
             // The assignment of an ended task depends only on the task and on its node.
@@ -77,7 +77,7 @@ impl<'a> StaleSet<'a> {
                 .by(by, id)
                 .filter(|task| by == By::Node || !has_ended(task));
             stale.tasks.extend(tasks.map(|task| &task.id));
-            if matches!(by, By::Network | By::Payload) {
+            if matches!(by, By::Network | By::SecretOrConfig) {
                 stale.hosts.extend(new.tasks.by(by, id).map(|task| &task.node_id));
             }
             stale

@@ -19,7 +19,7 @@ pub const RETENTION: Nanos = 30 * 24 * 3600 * SECOND;
 const MAX_OLD_CONTENTS: usize = 10;
 
 /// The revision of a secret or config in a task's spec. `None` if the spec does not refer to `id`.
-pub fn revision_in(spec: &TaskSpec, kind: PayloadKind, id: &SecretOrConfigId) -> Option<u64> {
+pub fn revision_in(spec: &TaskSpec, kind: SecretOrConfigKind, id: &SecretOrConfigId) -> Option<u64> {
     let found = references(&spec.container).find(|(other, reference)| *other == kind && reference.id == id);
     found.map(|(_, reference)| reference.revision)
 }
@@ -46,13 +46,19 @@ pub fn replace_missing(state: &ClusterState, spec: &mut ServiceSpec) {
 fn set_revisions(
     state: &ClusterState,
     spec: &mut ServiceSpec,
-    choose: impl Fn(PayloadKind, &Payload, u64) -> Option<u64>,
+    choose: impl Fn(SecretOrConfigKind, &SecretOrConfig, u64) -> Option<u64>,
 ) {
     let container = &mut spec.task.container;
-    let secrets = container.secrets.iter_mut().map(|r| (PayloadKind::Secret, r));
-    let configs = container.configs.iter_mut().map(|r| (PayloadKind::Config, r));
+    let secrets = container
+        .secrets
+        .iter_mut()
+        .map(|r| (SecretOrConfigKind::Secret, r));
+    let configs = container
+        .configs
+        .iter_mut()
+        .map(|r| (SecretOrConfigKind::Config, r));
     for (kind, reference) in secrets.chain(configs) {
-        if let Some(payload) = state.payloads(kind).get(&reference.id) {
+        if let Some(payload) = state.secrets_or_configs(kind).get(&reference.id) {
             reference.revision = choose(kind, payload, reference.revision)
                 .filter(|revision| payload.content(*revision).is_some())
                 .unwrap_or(payload.revision);
@@ -63,7 +69,7 @@ fn set_revisions(
 /// Warns about each content that a rollback to `spec` cannot restore.
 pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let missing = references(&spec.task.container).filter(|(kind, reference)| {
-        let payload = state.payloads(*kind).get(&reference.id);
+        let payload = state.secrets_or_configs(*kind).get(&reference.id);
         payload.is_some_and(|payload| payload.content(reference.revision).is_none())
     });
     let warnings = missing.map(|(kind, reference)| {
@@ -77,10 +83,10 @@ pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String
 }
 
 /// The old contents that have expired, as (kind, id, revision).
-pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, SecretOrConfigId, u64)> {
+pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(SecretOrConfigKind, SecretOrConfigId, u64)> {
     let mut expired = Vec::new();
-    for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        for payload in state.payloads(kind).values() {
+    for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+        for payload in state.secrets_or_configs(kind).values() {
             for (newer, old) in payload.old_contents.iter().rev().enumerate() {
                 let is_due = newer >= MAX_OLD_CONTENTS || now.saturating_sub(old.replaced_at) >= RETENTION;
                 if is_due && !is_needed(state, kind, &payload.id, old.revision, now) {
@@ -95,7 +101,7 @@ pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, Secret
 /// Whether a service, an unfinished task or the rollback of a recent update uses this content.
 fn is_needed(
     state: &ClusterState,
-    kind: PayloadKind,
+    kind: SecretOrConfigKind,
     id: &SecretOrConfigId,
     revision: u64,
     now: Timestamp,
@@ -106,7 +112,7 @@ fn is_needed(
         let previous = service.previous_spec.as_ref().filter(|_| is_recent);
         uses(&service.spec.task) || previous.is_some_and(|spec| uses(&spec.task))
     };
-    let mut tasks = state.tasks.by(By::Payload, id);
+    let mut tasks = state.tasks.by(By::SecretOrConfig, id);
     state.services.values().any(|service| needs(service))
         || tasks.any(|task| !has_ended(task) && uses(&task.spec))
 }

@@ -1,7 +1,7 @@
 //! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not
 //! come to an end"). Reports missing fields and labels, with errors such as "map has no entry for key".
 
-use super::functions::{PayloadFunctions, call};
+use super::functions::{SecretFunctions, call};
 use super::lex::TemplateError;
 use super::parse::{Command, Node, Operand, Pipeline, Term};
 use super::value::{MAX_OUTPUT, Value};
@@ -16,7 +16,7 @@ pub fn run(
     text: &str,
     nodes: &[Node],
     root: Value,
-    functions: Option<&dyn PayloadFunctions>,
+    functions: Option<&dyn SecretFunctions>,
 ) -> Result<String, TemplateError> {
     let mut run = Executor {
         text,
@@ -32,7 +32,7 @@ pub fn run(
 
 struct Executor<'a> {
     text: &'a str,
-    functions: Option<&'a dyn PayloadFunctions>,
+    functions: Option<&'a dyn SecretFunctions>,
     variables: Vec<(String, Value)>,
     out: String,
     steps: usize,

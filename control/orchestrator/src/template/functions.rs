@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::value::{MAX_OUTPUT, Value};
 
 /// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
-pub trait PayloadFunctions {
+pub trait SecretFunctions {
     /// Returns the data of the secret that the task mounts at `target`.
     fn secret(&self, target: &str) -> Result<String, String>;
     /// Returns the data of the config that the task mounts at `target`.
@@ -39,7 +39,7 @@ pub fn is_known(name: &str, is_payload: bool) -> bool {
 pub fn call(
     name: &str,
     arguments: Vec<Value>,
-    functions: Option<&dyn PayloadFunctions>,
+    functions: Option<&dyn SecretFunctions>,
 ) -> Result<Value, String> {
     let call_error = |reason: String| format!("error calling {name}: {reason}");
     let value = match (name, functions) {

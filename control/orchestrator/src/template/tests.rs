@@ -7,7 +7,7 @@ use super::*;
 
 struct Data;
 
-impl PayloadFunctions for Data {
+impl SecretFunctions for Data {
     fn secret(&self, target: &str) -> Result<String, String> {
         match target {
             "password" => Ok("hunter2".to_string()),
@@ -28,7 +28,7 @@ impl PayloadFunctions for Data {
     }
 }
 
-fn expanded(text: &str, functions: Option<&dyn PayloadFunctions>) -> Result<String, String> {
+fn expanded(text: &str, functions: Option<&dyn SecretFunctions>) -> Result<String, String> {
     let labels = BTreeMap::from([("a", "1"), ("b", "2"), ("empty", "")].map(|(k, v)| (k.into(), v.into())));
     let values = TemplateValues {
         service_name: "web",

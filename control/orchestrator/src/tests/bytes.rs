@@ -120,8 +120,8 @@ fn payload_bytes() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     let start = world.log.len();
-    let create = |kind: PayloadKind, id: &str| {
-        let mut spec = PayloadSpec {
+    let create = |kind: SecretOrConfigKind, id: &str| {
+        let mut spec = SecretOrConfigSpec {
             data: "{{.Task.ID}}".into(),
             templating: Some(Driver {
                 name: "golang".into(),
@@ -130,15 +130,15 @@ fn payload_bytes() {
             ..Default::default()
         };
         spec.name = id.into();
-        Change::CreatePayload(CreatePayload {
+        Change::CreateSecretOrConfig(CreateSecretOrConfig {
             kind: kind as i32,
             id: id.into(),
             spec,
         })
     };
-    world.apply(create(PayloadKind::Secret, "s1"));
-    world.apply(create(PayloadKind::Config, "c1"));
-    let reference = |id: &str| PayloadReference {
+    world.apply(create(SecretOrConfigKind::Secret, "s1"));
+    world.apply(create(SecretOrConfigKind::Config, "c1"));
+    let reference = |id: &str| SecretOrConfigReference {
         id: id.into(),
         name: id.into(),
         revision: 0,
@@ -212,13 +212,13 @@ fn payload_bytes() {
         id: "web".into(),
         spec,
     }));
-    let labels = PayloadSpec {
+    let labels = SecretOrConfigSpec {
         name: "s1".into(),
         labels: [("a".into(), "b".into())].into(),
         ..Default::default()
     };
-    world.apply(Change::UpdatePayload(UpdatePayload {
-        kind: PayloadKind::Secret as i32,
+    world.apply(Change::UpdateSecretOrConfig(UpdateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret as i32,
         id: "s1".into(),
         version: world.state.secrets["s1"].meta.version,
         spec: labels,
@@ -226,10 +226,14 @@ fn payload_bytes() {
     world.settle();
     assert_eq!(world.state.secrets["s1"].spec.labels.len(), 1);
     let items = assign(&world.state, &"n1".into(), &Default::default());
-    let items: Vec<Vec<u8>> = items.payloads.values().map(|i| i.encode_to_vec()).collect();
+    let items: Vec<Vec<u8>> = items
+        .secrets_and_configs
+        .values()
+        .map(|i| i.encode_to_vec())
+        .collect();
     assert_eq!(items.len(), 2);
-    world.apply(Change::RemovePayload(RemovePayload {
-        kind: PayloadKind::Config as i32,
+    world.apply(Change::RemoveSecretOrConfig(RemoveSecretOrConfig {
+        kind: SecretOrConfigKind::Config as i32,
         id: "c1".into(),
     }));
     let bytes = encode(&world.state);

@@ -99,7 +99,7 @@ fn assignments_track_their_dependencies() {
     world.settle();
     let mut state = world.state;
     let mut task = Task::clone(state.tasks.values().next().unwrap());
-    task.spec.container.secrets.push(PayloadReference {
+    task.spec.container.secrets.push(SecretOrConfigReference {
         id: "key".into(),
         ..Default::default()
     });

@@ -18,7 +18,7 @@ fn accept(world: &mut World, change: Change) {
 /// The spec of `web` as a client sends it, without revisions.
 fn spec(replicas: u64) -> ServiceSpec {
     let mut spec = service_spec("web", replicas);
-    spec.task.container.secrets.push(PayloadReference {
+    spec.task.container.secrets.push(SecretOrConfigReference {
         id: "key".into(),
         name: "key".into(),
         file: Some(FileTarget {
@@ -30,8 +30,8 @@ fn spec(replicas: u64) -> ServiceSpec {
     spec
 }
 
-fn secret(data: &'static str) -> PayloadSpec {
-    PayloadSpec {
+fn secret(data: &'static str) -> SecretOrConfigSpec {
+    SecretOrConfigSpec {
         name: "key".into(),
         labels: [(MUTABLE_LABEL.to_string(), "true".to_string())].into(),
         data: data.into(),
@@ -43,12 +43,12 @@ fn secret(data: &'static str) -> PayloadSpec {
 fn swarm(spec: ServiceSpec) -> World {
     let mut world = World::new();
     accept(&mut world, Change::CreateNode(CreateNode { node: node("n1") }));
-    let create = CreatePayload {
-        kind: PayloadKind::Secret.into(),
+    let create = CreateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret.into(),
         id: "key".into(),
         spec: secret("one"),
     };
-    accept(&mut world, Change::CreatePayload(create));
+    accept(&mut world, Change::CreateSecretOrConfig(create));
     let id = "web".to_string();
     accept(
         &mut world,
@@ -58,9 +58,9 @@ fn swarm(spec: ServiceSpec) -> World {
 }
 
 /// The first step of `docker stack deploy`.
-fn store(world: &World, spec: PayloadSpec) -> Change {
-    Change::UpdatePayload(UpdatePayload {
-        kind: PayloadKind::Secret.into(),
+fn store(world: &World, spec: SecretOrConfigSpec) -> Change {
+    Change::UpdateSecretOrConfig(UpdateSecretOrConfig {
+        kind: SecretOrConfigKind::Secret.into(),
         id: "key".into(),
         version: world.state.secrets["key"].meta.version,
         spec,
@@ -85,7 +85,7 @@ fn deploy(world: &mut World, data: &'static str, spec: ServiceSpec) {
 
 fn roll_out(world: &mut World, data: Option<String>, revoke: bool) {
     let update = UpdateContent {
-        kind: PayloadKind::Secret.into(),
+        kind: SecretOrConfigKind::Secret.into(),
         id: "key".into(),
         data: data.map(Into::into),
         roll_out: true,
@@ -97,7 +97,7 @@ fn roll_out(world: &mut World, data: Option<String>, revoke: bool) {
 /// Asserts the only content that the node has, and the number of tasks that were ever created.
 #[track_caller]
 fn assert_runs(world: &World, content: &str, tasks: usize) {
-    let payloads = assign(&world.state, &"n1".into(), &BTreeSet::new()).payloads;
+    let payloads = assign(&world.state, &"n1".into(), &BTreeSet::new()).secrets_and_configs;
     let contents: Vec<&[u8]> = payloads.values().map(|payload| &payload.data[..]).collect();
     assert_eq!(
         (contents, world.state.tasks.len()),

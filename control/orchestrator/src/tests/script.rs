@@ -125,9 +125,9 @@ fn run_line(world: &mut World, line: &str) -> String {
         ["ingress", verb, words @ ..] => ingress_command(world, verb, words),
         [kind @ ("secret" | "config"), verb, name, rest @ ..] => {
             let kind = if *kind == "secret" {
-                PayloadKind::Secret
+                SecretOrConfigKind::Secret
             } else {
-                PayloadKind::Config
+                SecretOrConfigKind::Config
             };
             payload_command(world, kind, verb, name, rest.first().unwrap_or(&""))
         }
@@ -477,38 +477,48 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
 }
 
 /// Runs a `secret` or `config` command of the script. The object's name also serves as its id.
-fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str, word: &str) -> String {
+fn payload_command(
+    world: &mut World,
+    kind: SecretOrConfigKind,
+    verb: &str,
+    name: &str,
+    word: &str,
+) -> String {
     let id = name.to_string();
     let kind_number = kind as i32;
-    let mut spec = PayloadSpec {
+    let mut spec = SecretOrConfigSpec {
         name: name.to_string(),
         ..Default::default()
     };
     let change = match verb {
         "add" => {
             spec.data = word.to_string().into();
-            Change::CreatePayload(CreatePayload {
+            Change::CreateSecretOrConfig(CreateSecretOrConfig {
                 kind: kind_number,
                 id: id.into(),
                 spec,
             })
         }
         "label" => {
-            let version = world.state.payloads(kind).get(name).map_or(0, |p| p.meta.version);
+            let version = world
+                .state
+                .secrets_or_configs(kind)
+                .get(name)
+                .map_or(0, |p| p.meta.version);
             match word.split_once('=') {
                 Some((key, value)) => {
                     spec.labels.insert(key.into(), value.into());
                 }
                 None => spec.data = word.to_string().into(),
             }
-            Change::UpdatePayload(UpdatePayload {
+            Change::UpdateSecretOrConfig(UpdateSecretOrConfig {
                 kind: kind_number,
                 id: id.into(),
                 version,
                 spec,
             })
         }
-        _ => Change::RemovePayload(RemovePayload {
+        _ => Change::RemoveSecretOrConfig(RemoveSecretOrConfig {
             kind: kind_number,
             id: id.into(),
         }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError};
-use skep_model::PayloadKind;
+use skep_model::SecretOrConfigKind;
 use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
 
@@ -184,7 +184,7 @@ impl DnsSolver<'_> {
             reason = "its TXT record could not be removed for a day";
         }
         self.store
-            .remove(state, PayloadKind::Config, &stored.id, reason)
+            .remove(state, SecretOrConfigKind::Config, &stored.id, reason)
             .await
     }
 }

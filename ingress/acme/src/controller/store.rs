@@ -35,23 +35,23 @@ impl CertificateStore {
 
     async fn create<const N: usize>(
         &self,
-        kind: PayloadKind,
+        kind: SecretOrConfigKind,
         name: String,
         data: impl Into<Bytes>,
         labels: [(&str, &str); N],
     ) -> StoreResult {
         let labels = labels.map(|(name, value)| (name.to_string(), value.to_string()));
-        let change = CreatePayload {
+        let change = CreateSecretOrConfig {
             kind: kind.into(),
             id: object_id(rand::random()).into(),
-            spec: PayloadSpec {
+            spec: SecretOrConfigSpec {
                 name,
                 labels: labels.into(),
                 data: data.into(),
                 templating: None,
             },
         };
-        match self.propose(Change::CreatePayload(change)).await {
+        match self.propose(Change::CreateSecretOrConfig(change)).await {
             // The name is derived from the content, so the same object is already stored: by another leader,
             // or by an attempt whose response was lost.
             Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
@@ -62,20 +62,20 @@ impl CertificateStore {
     pub async fn remove(
         &self,
         state: &ClusterState,
-        kind: PayloadKind,
+        kind: SecretOrConfigKind,
         id: &SecretOrConfigId,
         reason: &str,
     ) -> StoreResult {
         let name = state
-            .payloads(kind)
+            .secrets_or_configs(kind)
             .get(id)
             .map(|payload| payload.spec.name.as_str());
         tracing::info!(name, reason, "remove a {}", kind.as_str());
-        let change = RemovePayload {
+        let change = RemoveSecretOrConfig {
             kind: kind.into(),
             id: id.clone(),
         };
-        self.propose(Change::RemovePayload(change)).await
+        self.propose(Change::RemoveSecretOrConfig(change)).await
     }
 
     /// Stores an order before it is sent to the ACME server. There is at most one order per set of names.
@@ -87,7 +87,7 @@ impl CertificateStore {
             (ACME_LABEL, &progress.server),
             (PROGRESS_LABEL, &json!(progress).to_string()),
         ];
-        self.create(PayloadKind::Secret, name, key, labels).await
+        self.create(SecretOrConfigKind::Secret, name, key, labels).await
     }
 
     /// Stores an order's progress if it has changed. Fails if another leader has changed the order meanwhile.
@@ -100,13 +100,13 @@ impl CertificateStore {
         spec.data = Bytes::new();
         spec.labels
             .insert(PROGRESS_LABEL.to_string(), json!(progress).to_string());
-        let change = UpdatePayload {
-            kind: PayloadKind::Secret.into(),
+        let change = UpdateSecretOrConfig {
+            kind: SecretOrConfigKind::Secret.into(),
             id: order.id.clone(),
             version: order.version,
             spec,
         };
-        self.propose(Change::UpdatePayload(change)).await
+        self.propose(Change::UpdateSecretOrConfig(change)).await
     }
 
     pub async fn publish_challenge(&self, server: &str, challenge: &PendingChallenge) -> StoreResult {
@@ -116,8 +116,13 @@ impl CertificateStore {
             challenge.authorization.as_bytes(),
         );
         let labels = [(CHALLENGE_LABEL, challenge.domain.as_str()), (ACME_LABEL, server)];
-        self.create(PayloadKind::Config, name, challenge.authorization.clone(), labels)
-            .await
+        self.create(
+            SecretOrConfigKind::Config,
+            name,
+            challenge.authorization.clone(),
+            labels,
+        )
+        .await
     }
 
     /// Stores a TXT record in the swarm. Call this before sending the record to the DNS provider.
@@ -125,7 +130,7 @@ impl CertificateStore {
         let name = object_name("gateway-record", &record.domain, record.value.as_bytes());
         let json = json!(record).to_string();
         let labels = [(DNS_RECORD_LABEL, json.as_str())];
-        self.create(PayloadKind::Config, name, record.value.clone(), labels)
+        self.create(SecretOrConfigKind::Config, name, record.value.clone(), labels)
             .await
     }
 
@@ -134,27 +139,28 @@ impl CertificateStore {
         let mut spec = stored.spec.clone();
         spec.labels
             .insert(DNS_RECORD_LABEL.to_string(), json!(record).to_string());
-        let change = UpdatePayload {
-            kind: PayloadKind::Config.into(),
+        let change = UpdateSecretOrConfig {
+            kind: SecretOrConfigKind::Config.into(),
             id: stored.id.clone(),
             version: stored.version,
             spec,
         };
-        self.propose(Change::UpdatePayload(change)).await
+        self.propose(Change::UpdateSecretOrConfig(change)).await
     }
 
     pub async fn save_certificate(&self, names: &Names, pem: String, server: &str) -> StoreResult {
         let title = title(names);
         let name = object_name("gateway", &title, pem.as_bytes());
         let labels = [(CERTIFICATE_LABEL, title.as_str()), (ACME_LABEL, server)];
-        self.create(PayloadKind::Secret, name, pem, labels).await
+        self.create(SecretOrConfigKind::Secret, name, pem, labels).await
     }
 
     pub async fn save_account(&self, server: &Server, account: String) -> StoreResult {
         let host = server.url.split('/').nth(2).unwrap_or_default();
         let name = object_name("gateway-account", host, account.as_bytes());
         let labels = [(ACCOUNT_LABEL, server.url.as_str()), (ACME_LABEL, &server.url)];
-        self.create(PayloadKind::Secret, name, account, labels).await
+        self.create(SecretOrConfigKind::Secret, name, account, labels)
+            .await
     }
 
     pub async fn remove_account(&self, state: &ClusterState, server: &str) -> StoreResult {
@@ -162,12 +168,13 @@ impl CertificateStore {
             return Ok(());
         };
         let reason = "the server does not know this account";
-        self.remove(state, PayloadKind::Secret, &secret.id, reason).await
+        self.remove(state, SecretOrConfigKind::Secret, &secret.id, reason)
+            .await
     }
 }
 
 /// Returns the secret that holds the credentials for the ACME server with this URL.
-pub fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a Payload> {
+pub fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a SecretOrConfig> {
     let mut secrets = state.secrets.values().map(|secret| &**secret);
     secrets.find(|secret| secret.spec.labels.get(ACCOUNT_LABEL).map(String::as_str) == Some(server))
 }

@@ -2,7 +2,7 @@
 //! stored in the swarm before it is sent to the DNS provider, so that any later leader can remove it.
 
 use serde::{Deserialize, Serialize};
-use skep_model::{PayloadSpec, SecretOrConfigId};
+use skep_model::{SecretOrConfigId, SecretOrConfigSpec};
 
 use super::dns_challenge::DnsChallenges;
 
@@ -44,7 +44,7 @@ pub struct StoredRecord {
     pub version: u64,
     /// When the config was created, in Unix seconds.
     pub created_at: i64,
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
     pub record: DnsRecord,
 }
 

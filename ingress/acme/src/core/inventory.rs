@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_model::{Payload, PayloadSpec, SecretOrConfigId};
+use skep_model::{SecretOrConfig, SecretOrConfigId, SecretOrConfigSpec};
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
 
@@ -111,7 +111,7 @@ pub struct Order {
     /// Raft index of the last change.
     pub version: u64,
     /// The order's secret, whose data is the certificate's key in PEM.
-    pub spec: PayloadSpec,
+    pub spec: SecretOrConfigSpec,
     pub names: Names,
     pub progress: Progress,
 }
@@ -180,7 +180,7 @@ pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory
     inventory
 }
 
-fn stored_record(config: &Payload) -> Option<StoredRecord> {
+fn stored_record(config: &SecretOrConfig) -> Option<StoredRecord> {
     Some(StoredRecord {
         record: serde_json::from_str(config.spec.labels.get(DNS_RECORD_LABEL)?).ok()?,
         id: config.id.clone(),
@@ -190,6 +190,6 @@ fn stored_record(config: &Payload) -> Option<StoredRecord> {
     })
 }
 
-fn created_at_s(payload: &Payload) -> i64 {
+fn created_at_s(payload: &SecretOrConfig) -> i64 {
     payload.meta.created_at.div_euclid(1_000_000_000)
 }

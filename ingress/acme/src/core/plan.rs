@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::{PayloadKind, SecretOrConfigId};
+use skep_model::{SecretOrConfigId, SecretOrConfigKind};
 
 use super::certificate::Certificate;
 use super::domain_sets::DesiredCertificate;
@@ -37,7 +37,7 @@ pub struct PlanInput<'a> {
 #[derive(Debug)]
 pub enum Step<'a> {
     Remove {
-        kind: PayloadKind,
+        kind: SecretOrConfigKind,
         id: &'a SecretOrConfigId,
         reason: &'static str,
     },
@@ -58,7 +58,10 @@ pub enum Step<'a> {
     /// Continue an order that has been placed.
     Advance { order: &'a Order },
     /// Query the server for the renewal window of a certificate.
-    QueryRenewal { secret: &'a SecretOrConfigId, certificate: &'a str },
+    QueryRenewal {
+        secret: &'a SecretOrConfigId,
+        certificate: &'a str,
+    },
 }
 
 pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
@@ -68,19 +71,19 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     let mut steps: Vec<Step<'a>> = Vec::new();
     let mut remove = |kind, id: &'a SecretOrConfigId, reason| steps.push(Step::Remove { kind, id, reason });
     for order in abandoned {
-        remove(PayloadKind::Secret, &order.id, "it is not needed any more");
+        remove(SecretOrConfigKind::Secret, &order.id, "it is not needed any more");
     }
     let in_flight = || active.iter().filter(|order| order.progress.is_in_flight());
     let pending_names: BTreeSet<&String> = in_flight().flat_map(|order| &order.names).collect();
     for response in &inventory.challenge_responses {
         if !pending_names.contains(&response.domain) {
-            remove(PayloadKind::Config, &response.id, "its order has ended");
+            remove(SecretOrConfigKind::Config, &response.id, "its order has ended");
         }
     }
     for stored in &inventory.certificates {
         if planner.is_obsolete(stored) {
             let reason = "another one took its place, or it expired";
-            remove(PayloadKind::Secret, &stored.id, reason);
+            remove(SecretOrConfigKind::Secret, &stored.id, reason);
         }
     }
     steps.extend(in_flight().map(|order| Step::Advance { order }));

@@ -99,7 +99,7 @@ fn is_published(gateway: &Service, port: u32) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use skep_model::{Payload, PayloadSpec, PortConfig};
+    use skep_model::{PortConfig, SecretOrConfig, SecretOrConfigSpec};
 
     use super::*;
 
@@ -157,13 +157,13 @@ mod tests {
         assert!(reason(&state, &[("acme", "on")], &[80, 8443]).contains("port 443 "));
         let with_roots = [("acme", "on"), ("acme-ca", "roots")];
         assert!(reason(&state, &with_roots, &[80, 443]).contains("config roots"));
-        let config = Payload {
-            spec: PayloadSpec {
+        let config = SecretOrConfig {
+            spec: SecretOrConfigSpec {
                 name: "roots".into(),
                 data: Bytes::from_static(b"PEM"),
-                ..PayloadSpec::default()
+                ..SecretOrConfigSpec::default()
             },
-            ..Payload::default()
+            ..SecretOrConfig::default()
         };
         state.configs.insert("c1".into(), Arc::new(config));
         let Policy::Order(server) = policy(&state, &gateway(&with_roots, &[80, 443])) else {

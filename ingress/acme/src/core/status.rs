@@ -215,7 +215,7 @@ fn order_row(order: &Order) -> CertificateRow {
 mod tests {
     use std::sync::Arc;
 
-    use skep_model::PayloadSpec;
+    use skep_model::SecretOrConfigSpec;
 
     use super::*;
     use crate::core::certificate::{Certificate, CertificateError};
@@ -255,7 +255,7 @@ mod tests {
             orders: vec![Order {
                 id: "o".into(),
                 version: 1,
-                spec: PayloadSpec::default(),
+                spec: SecretOrConfigSpec::default(),
                 names: from_title("blog.example.com"),
                 progress,
             }],
@@ -317,7 +317,7 @@ mod tests {
             let order = Order {
                 id: "o".into(),
                 version: 5,
-                spec: PayloadSpec::default(),
+                spec: SecretOrConfigSpec::default(),
                 names: names.clone(),
                 progress: progress.clone(),
             };

@@ -91,7 +91,7 @@ impl States {
                 "a node is sent the task {id}"
             );
         }
-        for payload in items.payloads.values() {
+        for payload in items.secrets_and_configs.values() {
             let mut secrets = items.tasks.values().flat_map(|task| &task.spec.container.secrets);
             assert!(
                 secrets.any(|secret| secret.content_id() == payload.id),

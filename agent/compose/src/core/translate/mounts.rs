@@ -133,7 +133,7 @@ fn bind_options(cx: &mut Context, mount: &project::Mount, is_relative: bool) -> 
     }
 }
 
-fn to_config(cx: &mut Context, mount: &project::Mount) -> anyhow::Result<PayloadReference> {
+fn to_config(cx: &mut Context, mount: &project::Mount) -> anyhow::Result<SecretOrConfigReference> {
     let is_executable = match cx.client.inspect(&mount.source) {
         FileInfo::File { size, .. } if size > MAX_CONFIG_SIZE => {
             bail!("the file is too large for a config. Copy it into the image")
@@ -152,14 +152,14 @@ fn to_config(cx: &mut Context, mount: &project::Mount) -> anyhow::Result<Payload
     let name: String = name.take(MAX_NAME_LEN).collect();
     let hash = crc32c::crc32c(format!("{}:{}", cx.scoped(cx.key), mount.target).as_bytes());
     let name = format!("{name}-{hash:08x}");
-    let spec = PayloadSpec {
+    let spec = SecretOrConfigSpec {
         name: name.clone(),
         labels: cx.with_namespace(&Labels::new()),
         data: cx.client.read(&mount.source)?.into(),
         templating: None,
     };
-    secrets_configs::add(cx, PayloadKind::Config, spec)?;
-    Ok(PayloadReference {
+    secrets_configs::add(cx, SecretOrConfigKind::Config, spec)?;
+    Ok(SecretOrConfigReference {
         name,
         file: Some(FileTarget {
             name: mount.target.clone(),
@@ -167,7 +167,7 @@ fn to_config(cx: &mut Context, mount: &project::Mount) -> anyhow::Result<Payload
             gid: "0".to_string(),
             mode: if is_executable { 0o555 } else { 0o444 },
         }),
-        ..PayloadReference::default()
+        ..SecretOrConfigReference::default()
     })
 }
 

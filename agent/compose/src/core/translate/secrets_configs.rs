@@ -1,29 +1,31 @@
 //! Translates secrets and configs, and a service's references to them.
 
 use anyhow::{Context as _, bail, ensure};
-use skep_model::{ContainerSpec, Driver, FileTarget, PayloadKind, PayloadReference, PayloadSpec};
+use skep_model::{
+    ContainerSpec, Driver, FileTarget, SecretOrConfigKind, SecretOrConfigReference, SecretOrConfigSpec,
+};
 use skep_orchestrator::secret_config::check_spec;
 
 use super::context::Context;
-use crate::core::project::{FileReference, Payload};
+use crate::core::project::{FileReference, SecretOrConfig};
 
 const DEFAULT_MODE: u32 = 0o444;
 
 pub fn attach(cx: &mut Context, container: &mut ContainerSpec) {
-    container.secrets = references(cx, PayloadKind::Secret);
-    container.configs = references(cx, PayloadKind::Config);
+    container.secrets = references(cx, SecretOrConfigKind::Secret);
+    container.configs = references(cx, SecretOrConfigKind::Config);
 }
 
-fn references(cx: &mut Context, kind: PayloadKind) -> Vec<PayloadReference> {
+fn references(cx: &mut Context, kind: SecretOrConfigKind) -> Vec<SecretOrConfigReference> {
     let (used, defined) = match kind {
-        PayloadKind::Secret => (&cx.service.secrets, &cx.project.secrets),
-        PayloadKind::Config => (&cx.service.configs, &cx.project.configs),
+        SecretOrConfigKind::Secret => (&cx.service.secrets, &cx.project.secrets),
+        SecretOrConfigKind::Config => (&cx.service.configs, &cx.project.configs),
     };
     let mut references = Vec::new();
     for reference in used {
         let payload = defined.get(&reference.source).context("it is not defined");
         match payload.and_then(|payload| require(cx, kind, payload).map(|()| payload)) {
-            Ok(payload) => references.push(PayloadReference {
+            Ok(payload) => references.push(SecretOrConfigReference {
                 name: payload.name.clone(),
                 file: Some(FileTarget {
                     name: target(cx, kind, reference),
@@ -31,7 +33,7 @@ fn references(cx: &mut Context, kind: PayloadKind) -> Vec<PayloadReference> {
                     gid: reference.gid.as_deref().unwrap_or("0").to_string(),
                     mode: reference.mode.map_or(DEFAULT_MODE, |mode| mode.0),
                 }),
-                ..PayloadReference::default()
+                ..SecretOrConfigReference::default()
             }),
             Err(error) => {
                 let text = format!("{}s.{}: {error:#}", kind.as_str(), reference.source);
@@ -46,11 +48,11 @@ fn references(cx: &mut Context, kind: PayloadKind) -> Vec<PayloadReference> {
 /// Returns the target file name that `docker stack deploy` would use. Compose expands a secret's default
 /// target to `/run/secrets/NAME`, so a default target looks like an explicit one. The full path is kept only
 /// if the existing service already uses it.
-fn target(cx: &Context, kind: PayloadKind, reference: &FileReference) -> String {
+fn target(cx: &Context, kind: SecretOrConfigKind, reference: &FileReference) -> String {
     let FileReference { source, target, .. } = reference;
     let existing = cx.existing.iter().flat_map(|spec| &spec.task.container.secrets);
     let mut existing = existing.filter_map(|secret| secret.file.as_ref());
-    let is_default = kind == PayloadKind::Secret
+    let is_default = kind == SecretOrConfigKind::Secret
         && target.strip_prefix("/run/secrets/") == Some(source)
         && !existing.any(|file| file.name == *target);
     if is_default || target.is_empty() {
@@ -62,7 +64,7 @@ fn target(cx: &Context, kind: PayloadKind, reference: &FileReference) -> String 
 }
 
 /// Adds the secret or config to the stack, or checks that an external one exists.
-fn require(cx: &mut Context, kind: PayloadKind, payload: &Payload) -> anyhow::Result<()> {
+fn require(cx: &mut Context, kind: SecretOrConfigKind, payload: &SecretOrConfig) -> anyhow::Result<()> {
     let name = &payload.name;
     if payload.external {
         let exists = cx.swarm.payload(kind, name).is_some();
@@ -70,7 +72,7 @@ fn require(cx: &mut Context, kind: PayloadKind, payload: &Payload) -> anyhow::Re
         return Ok(());
     }
     // A file may be a pipe, which can be read only once.
-    if cx.stack.payloads.contains_key(&(kind, name.clone())) {
+    if cx.stack.secrets_and_configs.contains_key(&(kind, name.clone())) {
         return Ok(());
     }
     let data = match (payload.file.as_str(), payload.environment.as_str()) {
@@ -79,7 +81,7 @@ fn require(cx: &mut Context, kind: PayloadKind, payload: &Payload) -> anyhow::Re
         (file, _) => cx.client.read(file)?,
     };
     let templating = Some(&payload.template_driver).filter(|driver| !driver.is_empty());
-    let spec = PayloadSpec {
+    let spec = SecretOrConfigSpec {
         name: name.clone(),
         labels: cx.with_namespace(&payload.labels),
         data: data.into(),
@@ -91,7 +93,7 @@ fn require(cx: &mut Context, kind: PayloadKind, payload: &Payload) -> anyhow::Re
     add(cx, kind, spec)
 }
 
-pub fn add(cx: &mut Context, kind: PayloadKind, spec: PayloadSpec) -> anyhow::Result<()> {
+pub fn add(cx: &mut Context, kind: SecretOrConfigKind, spec: SecretOrConfigSpec) -> anyhow::Result<()> {
     if let Err(rejection) = check_spec(kind, &spec) {
         bail!(rejection.message);
     }
@@ -101,6 +103,8 @@ pub fn add(cx: &mut Context, kind: PayloadKind, spec: PayloadSpec) -> anyhow::Re
         "template_driver cannot change: rename the {}",
         kind.as_str()
     );
-    cx.stack.payloads.insert((kind, spec.name.clone()), spec);
+    cx.stack
+        .secrets_and_configs
+        .insert((kind, spec.name.clone()), spec);
     Ok(())
 }

@@ -52,9 +52,9 @@ pub fn container(spec: &mut Message) -> ContainerSpec {
     }
 }
 
-fn reference(reference: &mut Message) -> PayloadReference {
+fn reference(reference: &mut Message) -> SecretOrConfigReference {
     reference.mark_unsupported_if_set(4, "configs for the runtime (credential specs)");
-    PayloadReference {
+    SecretOrConfigReference {
         id: reference.string(1).into(),
         name: reference.string(2),
         file: reference.optional(3, "File", |file| FileTarget {

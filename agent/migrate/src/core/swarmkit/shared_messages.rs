@@ -59,28 +59,28 @@ fn generic(resource: &mut Message) -> GenericResource {
     })
 }
 
-pub fn secret(secret: &mut Message) -> (PayloadKind, Payload) {
-    (PayloadKind::Secret, payload(secret))
+pub fn secret(secret: &mut Message) -> (SecretOrConfigKind, SecretOrConfig) {
+    (SecretOrConfigKind::Secret, payload(secret))
 }
 
-pub fn config(config: &mut Message) -> (PayloadKind, Payload) {
-    (PayloadKind::Config, payload(config))
+pub fn config(config: &mut Message) -> (SecretOrConfigKind, SecretOrConfig) {
+    (SecretOrConfigKind::Config, payload(config))
 }
 
-fn payload(payload: &mut Message) -> Payload {
-    Payload {
+fn payload(payload: &mut Message) -> SecretOrConfig {
+    SecretOrConfig {
         id: payload.string(1).into(),
         meta: meta(payload),
         spec: payload.message(3, "Spec", |spec| {
             let (name, labels) = annotations(spec);
             spec.mark_unsupported_if_set(4, "secret drivers");
-            PayloadSpec {
+            SecretOrConfigSpec {
                 name,
                 labels,
                 data: spec.bytes(2).to_vec().into(),
                 templating: spec.optional(3, "Templating", driver),
             }
         }),
-        ..Payload::default()
+        ..SecretOrConfig::default()
     }
 }

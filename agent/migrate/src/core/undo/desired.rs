@@ -51,8 +51,8 @@ impl DesiredState {
             let is_used = !network.spec.ingress && used.contains(&Dependency::Network(name.clone()));
             is_used || scope.is_everything()
         });
-        objects.payloads.retain(|(kind, name), spec| {
-            used.contains(&Dependency::Payload(*kind, name.clone()))
+        objects.secrets_and_configs.retain(|(kind, name), spec| {
+            used.contains(&Dependency::SecretOrConfig(*kind, name.clone()))
                 || (scope.is_everything() && !secret_config::is_internal(spec))
         });
         let mut desired = DesiredState {

@@ -18,21 +18,21 @@ pub const HOLD_CONSTRAINT: &str = "node.id==held-by-skep-migrate";
 pub struct NormalizedState {
     pub services: BTreeMap<String, ServiceSpec>,
     pub networks: BTreeMap<String, Network>,
-    pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
+    pub secrets_and_configs: BTreeMap<(SecretOrConfigKind, String), SecretOrConfigSpec>,
 }
 
 /// A network, secret or config that a service uses, identified by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dependency {
     Network(String),
-    Payload(PayloadKind, String),
+    SecretOrConfig(SecretOrConfigKind, String),
 }
 
 impl Dependency {
     pub fn title(&self) -> String {
         match self {
             Dependency::Network(name) => format!("network {name}"),
-            Dependency::Payload(kind, name) => format!("{} {name}", kind.as_str()),
+            Dependency::SecretOrConfig(kind, name) => format!("{} {name}", kind.as_str()),
         }
     }
 }
@@ -50,10 +50,10 @@ impl NormalizedState {
                 .networks
                 .insert(object.spec.name.clone(), normalize_network(object));
         }
-        for kind in [PayloadKind::Secret, PayloadKind::Config] {
-            for Payload { spec, .. } in state.payloads(kind).values().map(AsRef::as_ref) {
+        for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+            for SecretOrConfig { spec, .. } in state.secrets_or_configs(kind).values().map(AsRef::as_ref) {
                 normalized
-                    .payloads
+                    .secrets_and_configs
                     .insert((kind, spec.name.clone()), spec.clone());
             }
         }
@@ -74,7 +74,7 @@ impl NormalizedState {
             .map(NetworkId::as_str)
             .chain(ingress.map(|(name, _)| name.as_str()));
         let payloads = references(&spec.task.container)
-            .map(|(kind, reference)| Dependency::Payload(kind, reference.name.clone()));
+            .map(|(kind, reference)| Dependency::SecretOrConfig(kind, reference.name.clone()));
         networks
             .map(|name| Dependency::Network(name.to_string()))
             .chain(payloads)

@@ -120,10 +120,16 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
         ));
     }
     let mut internal: Vec<&str> = Vec::new();
-    for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
-        let stays = |spec: &&PayloadSpec| {
-            secret_config::is_internal(spec) && !desired.payloads.contains_key(&(kind, spec.name.clone()))
+    for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
+        let specs = skep
+            .secrets_or_configs(kind)
+            .values()
+            .map(|payload| &payload.spec);
+        let stays = |spec: &&SecretOrConfigSpec| {
+            secret_config::is_internal(spec)
+                && !desired
+                    .secrets_and_configs
+                    .contains_key(&(kind, spec.name.clone()))
         };
         internal.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
     }

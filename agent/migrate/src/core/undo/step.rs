@@ -15,11 +15,11 @@ pub enum Step {
     /// Updates the service to this spec, which has no tasks or dependencies, and waits until its tasks have
     /// stopped.
     StopService(ServiceSpec),
-    RemovePayload(PayloadKind, String),
+    RemoveSecretOrConfig(SecretOrConfigKind, String),
     RemoveNetwork(String),
     CreateNetwork(NetworkSpec),
-    CreatePayload(PayloadKind, PayloadSpec),
-    LabelPayload(PayloadKind, PayloadSpec),
+    CreateSecretOrConfig(SecretOrConfigKind, SecretOrConfigSpec),
+    LabelSecretOrConfig(SecretOrConfigKind, SecretOrConfigSpec),
     UpdateSwarm(ClusterSpec),
     UpdateService {
         spec: ServiceSpec,
@@ -46,8 +46,8 @@ impl Step {
         match self {
             Step::RemoveService(_) | Step::StopService(_) => 0,
             Step::UpdateSwarm(_) | Step::UpdateNode { .. } => 1,
-            Step::RemovePayload(..) | Step::RemoveNetwork(_) => 2,
-            Step::CreateNetwork(_) | Step::CreatePayload(..) | Step::LabelPayload(..) => 3,
+            Step::RemoveSecretOrConfig(..) | Step::RemoveNetwork(_) => 2,
+            Step::CreateNetwork(_) | Step::CreateSecretOrConfig(..) | Step::LabelSecretOrConfig(..) => 3,
             Step::UpdateService { .. } | Step::CreateService(_) => 4,
         }
     }
@@ -58,11 +58,11 @@ impl fmt::Display for Step {
         match self {
             Step::RemoveService(name) => write!(f, "remove service {name}"),
             Step::StopService(spec) => write!(f, "stop service {}", spec.name),
-            Step::RemovePayload(kind, name) => write!(f, "remove {} {name}", kind.as_str()),
+            Step::RemoveSecretOrConfig(kind, name) => write!(f, "remove {} {name}", kind.as_str()),
             Step::RemoveNetwork(name) => write!(f, "remove network {name}"),
             Step::CreateNetwork(spec) => write!(f, "create network {}", spec.name),
-            Step::CreatePayload(kind, spec) => write!(f, "create {} {}", kind.as_str(), spec.name),
-            Step::LabelPayload(kind, spec) => {
+            Step::CreateSecretOrConfig(kind, spec) => write!(f, "create {} {}", kind.as_str(), spec.name),
+            Step::LabelSecretOrConfig(kind, spec) => {
                 write!(f, "update the labels of {} {}", kind.as_str(), spec.name)
             }
             Step::UpdateSwarm(_) => write!(f, "update the swarm's settings"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
-use skep_model::Payload;
+use skep_model::SecretOrConfig;
 use skep_orchestrator::state::ClusterState;
 
 use super::tracker::AlertTracker;
@@ -58,7 +58,7 @@ pub fn host(url: &str) -> Result<String, String> {
 /// The webhook and the alert state, as stored in the swarm.
 #[derive(Clone, Debug)]
 pub struct StoredAlerts {
-    pub secret: Arc<Payload>,
+    pub secret: Arc<SecretOrConfig>,
     pub webhook: Webhook,
     pub tracker: AlertTracker,
 }

@@ -3,31 +3,31 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use skep_model::{Payload, PayloadKind, PayloadSpec, SecretOrConfigId};
+use skep_model::{SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec};
 
 use super::MetaDto;
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct PayloadDto {
+pub struct SecretOrConfigDto {
     #[serde(rename = "ID")]
     id: SecretOrConfigId,
     #[serde(flatten)]
     meta: MetaDto,
-    spec: PayloadSpec,
+    spec: SecretOrConfigSpec,
 }
 
-pub fn payload_dto(kind: PayloadKind, payload: &Payload) -> PayloadDto {
+pub fn payload_dto(kind: SecretOrConfigKind, payload: &SecretOrConfig) -> SecretOrConfigDto {
     let spec = payload.spec.clone();
-    PayloadDto {
+    SecretOrConfigDto {
         id: payload.id.clone(),
         meta: MetaDto::from(&payload.meta),
         spec: match kind {
-            PayloadKind::Secret => PayloadSpec {
+            SecretOrConfigKind::Secret => SecretOrConfigSpec {
                 data: Bytes::new(),
                 ..spec
             },
-            PayloadKind::Config => spec,
+            SecretOrConfigKind::Config => spec,
         },
     }
 }

@@ -114,14 +114,14 @@ async fn feature_level_rises_after_a_week_despite_failed_proposal() {
 #[tokio::test(start_paused = true)]
 async fn old_content_expires_after_30_days_despite_failed_proposal() {
     let log = Leader::with_nodes(&["a"]).log;
-    let secret = Payload {
+    let secret = SecretOrConfig {
         id: "key".into(),
         revision: 1,
         old_contents: vec![OldContent {
             replaced_at: EPOCH,
             ..OldContent::default()
         }],
-        ..Payload::default()
+        ..SecretOrConfig::default()
     };
     log.edit(|state| drop(state.secrets.insert("key".into(), Arc::new(secret.clone()))));
     tokio::spawn(secret_revision_gc::expire(log.clone()));

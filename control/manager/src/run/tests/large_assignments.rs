@@ -6,21 +6,24 @@ use super::*;
 
 const SIZE: usize = 950 << 10;
 
-async fn create_config(manager: &Node, number: usize) -> PayloadReference {
+async fn create_config(manager: &Node, number: usize) -> SecretOrConfigReference {
     let name = format!("config{number}");
-    let spec = PayloadSpec {
+    let spec = SecretOrConfigSpec {
         name: name.clone(),
         data: vec![number as u8; SIZE].into(),
         ..Default::default()
     };
-    let create = CreatePayload {
-        kind: PayloadKind::Config as i32,
+    let create = CreateSecretOrConfig {
+        kind: SecretOrConfigKind::Config as i32,
         id: name.clone().into(),
         spec,
     };
     let manager = &manager.running.manager;
-    manager.propose(Change::CreatePayload(create)).await.unwrap();
-    let mut reference = PayloadReference {
+    manager
+        .propose(Change::CreateSecretOrConfig(create))
+        .await
+        .unwrap();
+    let mut reference = SecretOrConfigReference {
         id: name.clone().into(),
         name: name.clone(),
         ..Default::default()
@@ -61,8 +64,8 @@ async fn initial_assignments_may_exceed_message_limit() {
         while items.tasks.is_empty() {
             items.apply(&next_assignments(&mut handle).await.changes);
         }
-        assert_eq!(items.payloads.len(), count);
-        assert_eq!(items.payloads["config/config7"].data, vec![7; SIZE]);
+        assert_eq!(items.secrets_and_configs.len(), count);
+        assert_eq!(items.secrets_and_configs["config/config7"].data, vec![7; SIZE]);
     }
     stop_all([one]).await;
 }

@@ -49,10 +49,10 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 }
 
 fn config(name: &str, bytes: usize) -> Change {
-    Change::CreatePayload(CreatePayload {
-        kind: PayloadKind::Config as i32,
+    Change::CreateSecretOrConfig(CreateSecretOrConfig {
+        kind: SecretOrConfigKind::Config as i32,
         id: object_id(rand::random()).into(),
-        spec: PayloadSpec {
+        spec: SecretOrConfigSpec {
             name: name.to_string(),
             data: vec![b'x'; bytes].into(),
             ..Default::default()
@@ -123,11 +123,11 @@ async fn log_with_few_large_entries_is_compacted() {
     let group = one.running.group();
     for number in 0..20 {
         let change = config(&format!("c{number}"), 900 << 10);
-        let Change::CreatePayload(CreatePayload { id, kind, .. }) = change.clone() else {
+        let Change::CreateSecretOrConfig(CreateSecretOrConfig { id, kind, .. }) = change.clone() else {
             unreachable!()
         };
         one.running.manager.propose(change).await.unwrap();
-        let remove = Change::RemovePayload(RemovePayload { kind, id });
+        let remove = Change::RemoveSecretOrConfig(RemoveSecretOrConfig { kind, id });
         one.running.manager.propose(remove).await.unwrap();
     }
     one.running

@@ -131,7 +131,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                     labels.insert(ADDRESS_LABEL.to_string(), floating_ip(address));
                 }
                 spec.task.container.env = vec![format!("V={env}")];
-                let reference = |name: &str| PayloadReference {
+                let reference = |name: &str| SecretOrConfigReference {
                     id: name.into(),
                     name: name.to_string(),
                     revision: 0,
@@ -278,19 +278,19 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             rollback: *rollback,
         }),
         Event::Secret(name) => {
-            let mut spec = PayloadSpec {
+            let mut spec = SecretOrConfigSpec {
                 data: name.as_bytes().into(),
                 ..Default::default()
             };
             spec.name = name.to_string();
-            Change::CreatePayload(CreatePayload {
-                kind: PayloadKind::Secret as i32,
+            Change::CreateSecretOrConfig(CreateSecretOrConfig {
+                kind: SecretOrConfigKind::Secret as i32,
                 id: (*name).into(),
                 spec,
             })
         }
-        Event::RemoveSecret(id) => Change::RemovePayload(RemovePayload {
-            kind: PayloadKind::Secret as i32,
+        Event::RemoveSecret(id) => Change::RemoveSecretOrConfig(RemoveSecretOrConfig {
+            kind: SecretOrConfigKind::Secret as i32,
             id: (*id).into(),
         }),
         Event::RemoveService(id) => Change::RemoveService(RemoveService { id: (*id).into() }),

@@ -187,9 +187,12 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
         .clone()
         .flat_map(|t| &t.spec.container.secrets)
         .filter(|s| state.secrets.contains_key(&s.id))
-        .map(|s| payload_key(PayloadKind::Secret, &s.id))
+        .map(|s| secret_or_config_key(SecretOrConfigKind::Secret, &s.id))
         .collect();
-    assert_eq!(items.payloads.keys().cloned().collect::<BTreeSet<_>>(), used);
+    assert_eq!(
+        items.secrets_and_configs.keys().cloned().collect::<BTreeSet<_>>(),
+        used
+    );
     for task in own_tasks {
         assert!(items.tasks.contains_key(&task.id));
         for network in task

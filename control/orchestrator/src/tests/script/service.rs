@@ -152,9 +152,9 @@ fn port(text: &str) -> PortConfig {
     }
 }
 
-fn payload_reference(text: &str) -> PayloadReference {
+fn payload_reference(text: &str) -> SecretOrConfigReference {
     let (name, target) = text.split_once(':').unwrap_or((text, text));
-    PayloadReference {
+    SecretOrConfigReference {
         revision: 0,
         id: name.into(),
         name: name.into(),

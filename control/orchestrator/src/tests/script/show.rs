@@ -212,7 +212,7 @@ fn assignments(items: &Assignments) -> String {
     add(all, "challenge", &items.challenges, |c| {
         format!(" {} {}", c.domain, c.authorization)
     });
-    let payloads = items.payloads.iter();
+    let payloads = items.secrets_and_configs.iter();
     lines.extend(payloads.map(|(key, p)| format!("{key} {} bytes\n", p.data.len())));
     lines.sort();
     lines.concat()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_model::PayloadSpec;
+use skep_model::SecretOrConfigSpec;
 
 use super::*;
 use crate::core::dns_challenge::DnsChallenges;
@@ -37,7 +37,7 @@ fn order(id: &str, names: &str, url: &str) -> Order {
     Order {
         id: id.into(),
         version: 1,
-        spec: PayloadSpec::default(),
+        spec: SecretOrConfigSpec::default(),
         names: from_title(names),
         progress: Progress {
             url: url.to_string(),

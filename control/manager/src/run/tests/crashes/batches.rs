@@ -44,27 +44,27 @@ async fn batched_commands_have_independent_results_on_all_managers() {
     let disks = [(); 2].map(|()| SimDisk::new(Image::default()));
     let one = init_on(&disks[0]).await;
     let two = join_on(&disks[1], &one).await;
-    let kind = PayloadKind::Config as i32;
+    let kind = SecretOrConfigKind::Config as i32;
     let id = object_id(rand::random());
-    let spec = |colour: &str| PayloadSpec {
+    let spec = |colour: &str| SecretOrConfigSpec {
         name: "config".to_string(),
         data: vec![b'x'].into(),
         labels: BTreeMap::from([("colour".to_string(), colour.to_string())]),
         ..Default::default()
     };
-    let create = CreatePayload {
+    let create = CreateSecretOrConfig {
         kind,
         id: id.clone().into(),
         spec: spec("none"),
     };
     let version = one
         .manager
-        .propose(Change::CreatePayload(create))
+        .propose(Change::CreateSecretOrConfig(create))
         .await
         .unwrap()
         .index;
     let update = |colour| {
-        Change::UpdatePayload(UpdatePayload {
+        Change::UpdateSecretOrConfig(UpdateSecretOrConfig {
             kind,
             id: id.clone().into(),
             version,
