@@ -9,6 +9,7 @@ use anyhow::{bail, ensure};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skep_client::endpoint::{Endpoint, HostOptions};
+use skep_client::output::Output;
 use skep_host::config::ConfigFile;
 use skep_host::logging::LogOptions;
 use skep_host::options;
@@ -20,7 +21,6 @@ pub mod config;
 pub mod cron;
 pub mod dashboard;
 pub mod dns;
-mod docker_api_types;
 pub mod explain;
 pub mod floating_ip;
 pub mod flows;
@@ -28,11 +28,13 @@ pub mod forward;
 pub mod gateway;
 mod help;
 pub mod ingress;
+mod join_token;
+mod labeled_secrets;
 pub mod licences;
 pub mod man_pages;
 pub mod metrics;
+pub mod network_policy;
 pub mod network_test;
-pub mod policy;
 pub mod ps;
 pub mod restore;
 pub mod secret;
@@ -43,12 +45,9 @@ pub mod swarm;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod token;
 pub mod upgrade;
 pub mod version;
 pub mod volume;
-
-use skep_client::output::Output;
 
 /// Docker Swarm mode on an eBPF data plane.
 #[derive(Debug, Parser)]
@@ -311,7 +310,7 @@ pub enum DockerSocketCommand {
 #[derive(Debug, Subcommand)]
 pub enum NetCommand {
     /// Let each stack reach only itself on a shared network
-    Isolate(policy::IsolateOptions),
+    Isolate(network_policy::IsolateOptions),
     /// The isolated networks, and the network rules of all services
     Policy(Output),
     /// Packets dropped so far, by reason
@@ -330,8 +329,8 @@ pub enum NetCommand {
 /// The agent cannot be reached, or rejects the request.
 pub async fn net(command: NetCommand) -> anyhow::Result<()> {
     match command {
-        NetCommand::Isolate(options) => policy::isolate(options).await,
-        NetCommand::Policy(Output { output }) => policy::list(output).await,
+        NetCommand::Isolate(options) => network_policy::isolate(options).await,
+        NetCommand::Policy(Output { output }) => network_policy::list(output).await,
         NetCommand::Drops(Output { output }) => {
             output.print(&skep_client::get("/skep/net/drops").await?, tables::drops)
         }

@@ -2,6 +2,7 @@
 //! (`/skep/...`). `endpoint.rs` finds the agent, which may be on another host. If the agent rejects a
 //! request, the error contains the agent's message.
 
+pub mod docker_api;
 pub mod endpoint;
 pub mod json;
 pub mod output;
@@ -82,13 +83,8 @@ pub async fn with_registry_auth<T: DeserializeOwned>(
 }
 
 pub async fn delete<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    decode(
-        &call(
-            build_request(Method::DELETE, path, Bytes::new())?,
-            REQUEST_TIMEOUT,
-        )
-        .await?,
-    )
+    let request = build_request(Method::DELETE, path, Bytes::new())?;
+    decode(&call(request, REQUEST_TIMEOUT).await?)
 }
 
 /// Decodes a JSON response. An empty body counts as `null`.
@@ -135,22 +131,15 @@ impl Lines {
 /// Opens a streaming response.
 pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     let endpoint = log_in().await?;
-    let result = timeout(
-        REQUEST_TIMEOUT,
-        send(&endpoint, build_request(Method::GET, path, Bytes::new())?),
-    )
-    .await;
-    let response = result.with_context(|| timeout_message(&endpoint))??;
-    match response.status() {
-        status if status.is_success() => Ok(Lines {
-            body: response.into_body(),
-            buffer: BytesMut::new(),
-        }),
-        _ => match read_response(&endpoint, path, response).await {
-            Ok(_) => bail!("{endpoint} did not return a stream"),
-            Err(refusal) => Err(refusal),
-        },
+    let response = send(&endpoint, build_request(Method::GET, path, Bytes::new())?).await?;
+    if !response.status().is_success() {
+        read_response(&endpoint, path, response).await?;
+        bail!("{endpoint} did not return a stream");
     }
+    Ok(Lines {
+        body: response.into_body(),
+        buffer: BytesMut::new(),
+    })
 }
 
 /// Sends an HTTP upgrade request, which opens a raw connection to a task. Returns a description of the task,
@@ -162,8 +151,7 @@ pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> 
         .header("Connection", "Upgrade")
         .header("Upgrade", "tcp")
         .body(Full::default())?;
-    let result = timeout(REQUEST_TIMEOUT, send(&endpoint, request)).await;
-    let response = result.with_context(|| timeout_message(&endpoint))??;
+    let response = send(&endpoint, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         read_response(&endpoint, path, response).await?;
         bail!("{endpoint} did not upgrade the connection");
@@ -219,9 +207,15 @@ async fn log_in() -> anyhow::Result<Endpoint> {
     Ok(endpoint)
 }
 
+/// Sends a request whose response is a stream. The timeout covers only the response's headers.
 async fn send(endpoint: &Endpoint, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
-    let response = connect(endpoint).await?.send_request(request).await;
-    response.with_context(|| disconnected_message(endpoint))
+    let exchange = async {
+        let response = connect(endpoint).await?.send_request(request).await;
+        response.with_context(|| disconnected_message(endpoint))
+    };
+    timeout(REQUEST_TIMEOUT, exchange)
+        .await
+        .with_context(|| timeout_message(endpoint))?
 }
 
 async fn connect(endpoint: &Endpoint) -> anyhow::Result<Connection> {

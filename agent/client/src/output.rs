@@ -17,7 +17,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Prints the response as JSON with sorted keys, or as the text that `table` makes of it.
+    /// Prints the response as JSON with sorted keys, or as the text that `table` returns for it.
     pub fn print<T: Serialize>(self, response: T, table: impl FnOnce(T) -> String) -> anyhow::Result<()> {
         match self {
             Format::Json => say!("{:#}", serde_json::to_value(response)?),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
+use skep_client::docker_api::Service;
 use skep_host::{say, say_error};
 use skep_model::{SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::{labels, local_image};
@@ -11,7 +12,7 @@ use skep_orchestrator::{labels, local_image};
 use crate::core::image::{self, Distribution, ResolveImage};
 use crate::core::plan::{Step, obsolete_services};
 use crate::core::stack::{NAMESPACE_LABEL, Report, Stack, StackService};
-use crate::core::swarm::{Service, Swarm};
+use crate::core::swarm::Swarm;
 use crate::core::translate::translate;
 use crate::core::unsupported;
 use crate::io::compose::Compose;
@@ -42,7 +43,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         .iter()
         .map(|network| format!("+ network {}", network.name))
         .collect();
-    changes.extend(compare_payloads(&stack, &swarm, &mut reasons, &mut report).await?);
+    changes.extend(compare_secrets_and_configs(&stack, &swarm, &mut reasons, &mut report).await?);
     report.errors.extend(manager::check(&stack, &removed).await?);
     report.check()?;
     for warning in &report.warnings {
@@ -79,7 +80,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     for network in &stack.new_networks {
         manager::create_network(network).await?;
     }
-    store_payloads(&stack, &swarm, &mut steps).await?;
+    store_secrets_and_configs(&stack, &swarm, &mut steps).await?;
     // As in `docker stack deploy`, removals come first. A renamed service needs the ports of the old one.
     for service in removed {
         manager::remove_service(service).await?;
@@ -125,7 +126,7 @@ fn find_removed<'a>(
 }
 
 /// Returns the changes to secrets and configs, and adds them to the reasons of the services that use them.
-async fn compare_payloads(
+async fn compare_secrets_and_configs(
     stack: &Stack,
     swarm: &Swarm,
     reasons: &mut Reasons,
@@ -134,7 +135,7 @@ async fn compare_payloads(
     let mut changes = Vec::new();
     for ((kind, name), spec) in &stack.secrets_and_configs {
         let title = format!("{} {name}", kind.as_str());
-        let Some(existing) = swarm.payload(*kind, name) else {
+        let Some(existing) = swarm.secret_or_config(*kind, name) else {
             changes.push(format!("+ {title}"));
             continue;
         };
@@ -178,12 +179,9 @@ async fn plan(
             container.registry_auth = logins.header(&container.image)?;
             // A login always causes an update. The stored login may have expired, and the API does not return
             // it for comparison.
-            reasons.extend(
-                container
-                    .registry_auth
-                    .as_ref()
-                    .map(|_| "the registry login is renewed".to_string()),
-            );
+            if container.registry_auth.is_some() {
+                reasons.push("the registry login is renewed".to_string());
+            }
             let when = match options.resolve_image {
                 ResolveImage::Always if service.is_pulled_once => ResolveImage::Changed,
                 when => when,
@@ -228,13 +226,11 @@ async fn resolve_image(
 
 /// Stores the project's secrets and configs, and fills in the ids of all referenced secrets and configs in
 /// the specs.
-async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> anyhow::Result<()> {
+async fn store_secrets_and_configs(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> anyhow::Result<()> {
     let mut ids = BTreeMap::new();
     for (key @ (kind, name), spec) in &stack.secrets_and_configs {
-        ids.insert(
-            key,
-            manager::put_payload(*kind, spec, swarm.payload(*kind, name)).await?,
-        );
+        let existing = swarm.secret_or_config(*kind, name);
+        ids.insert(key, manager::put_secret_or_config(*kind, spec, existing).await?);
     }
     for step in steps {
         let container = &mut step.service.spec.task.container;
@@ -247,12 +243,13 @@ async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> any
             .iter_mut()
             .map(|config| (SecretOrConfigKind::Config, config));
         for (kind, reference) in secrets.chain(configs) {
-            let external = swarm.payload(kind, &reference.name).map(|payload| &payload.id);
+            let external = swarm
+                .secret_or_config(kind, &reference.name)
+                .map(|object| &object.id);
             let id = ids.get(&(kind, reference.name.clone())).or(external);
             reference.id = id
                 .with_context(|| format!("{} is missing", reference.name))?
-                .as_str()
-                .into();
+                .clone();
         }
     }
     Ok(())

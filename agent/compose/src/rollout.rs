@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use skep_client::docker_api::{Service, Task};
 use skep_host::say_error;
 use skep_model::ServiceSpec;
 use skep_orchestrator::state::is_job;
@@ -16,7 +17,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::core::plan::{Action, Step};
 use crate::core::progress::{Failure, Phase, Progress, task_error};
-use crate::core::swarm::{Service, Task};
 use crate::io::manager;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -46,8 +46,8 @@ impl Snapshot {
 
     fn find(&self, name: &str) -> (Option<&Service>, Vec<&Task>) {
         let service = self.services.iter().find(|service| service.spec.name == name);
-        let is_its = |task: &&Task| service.is_some_and(|service| service.id == task.service_id);
-        (service, self.tasks.iter().filter(is_its).collect())
+        let is_of_service = |task: &&Task| service.is_some_and(|service| service.id == task.service_id);
+        (service, self.tasks.iter().filter(is_of_service).collect())
     }
 }
 
@@ -142,7 +142,7 @@ async fn send(step: &Step) -> anyhow::Result<()> {
     let spec = &step.service.spec;
     let (verb, existing) = match &step.action {
         Action::Create => ("creating", None),
-        Action::Update { id, version, .. } => ("updating", Some((id.as_str(), *version))),
+        Action::Update { id, version, .. } => ("updating", Some((id, *version))),
         Action::Keep => return Ok(()),
     };
     match labels::flag(&spec.labels, local_image::LABEL) {

@@ -1,6 +1,6 @@
 //! Serves the dashboard (the web UI) while this node is a manager and the dashboard is on. Also creates the
-//! links that `skep ui` prints, and limits their lifetime. `control/orchestrator/src/dashboard.rs` defines
-//! the settings.
+//! links that `skep ui` prints, and limits their lifetime. `control/orchestrator/src/dashboard_settings.rs`
+//! defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -13,13 +13,14 @@ use skep_manager::{Clock, Manager};
 use skep_model::api::finding::Finding;
 use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::duration;
-use skep_orchestrator::dashboard::{Settings, settings};
+use skep_orchestrator::dashboard_settings::{Settings, settings};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::token::{Grant, Key};
-use crate::{CertificateLookup, fingerprint, serve};
+use crate::core::token::{Grant, Key};
+use crate::io::tls::{CertificateLookup, fingerprint};
+use crate::serve;
 
 mod certificates;
 
@@ -123,7 +124,7 @@ async fn serve_dashboard(
 }
 
 /// The status that `skep ui on` polls.
-pub fn status_json(state: &ClusterState, status: &DashboardStatus) -> UiStatus {
+pub fn ui_status(state: &ClusterState, status: &DashboardStatus) -> UiStatus {
     let desired = settings(state).ok().flatten().map(|settings| settings.listen);
     UiStatus {
         is_served: Some(matches!(status, DashboardStatus::On(address) if Some(*address) == desired)),

@@ -9,6 +9,3 @@ pub mod controller;
 mod core;
 mod io;
 mod serve;
-
-pub use self::core::token;
-pub use io::tls::{CertificateError, CertificateLookup, fingerprint};

@@ -53,9 +53,10 @@ pub struct Settings {
     pub api: PathBuf,
 }
 
+/// Opens the listener. The address need not be on this host yet, because floating IPs move between hosts.
+///
 /// # Errors
-/// Fails if the port is in use, for example. The address need not be on this host yet, because floating IPs
-/// move between hosts.
+/// Fails if the port is in use, for example.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;

@@ -56,7 +56,7 @@ impl GatewayFiles {
             let created = DirBuilder::new().recursive(true).mode(mode).create(dir);
             created
                 .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
-                .on_file("make", dir)?;
+                .on_file("create", dir)?;
         }
         let current_exe = std::env::current_exe().on_file("find", "/proc/self/exe")?;
         let installed = self.program_dir.join(PROGRAM_NAME);
@@ -68,7 +68,7 @@ impl GatewayFiles {
         fs::hard_link(&current_exe, &new)
             .or_else(|_| fs::copy(&current_exe, &new).map(drop))
             .on_file("copy the program to", &new)?;
-        fs::rename(&new, &installed).on_file("put in place", &installed)
+        fs::rename(&new, &installed).on_file("install", &installed)
     }
 
     /// Returns the entries for `HostConfig.Binds`.

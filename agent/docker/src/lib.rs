@@ -3,7 +3,7 @@
 //! - [`engine`] is the client: it pulls images, and manages containers, local networks and volumes.
 //! - [`task_files`] and [`gateway_files`] prepare the files that containers mount.
 //! - [`socket`] moves the Engine's socket, so that plain `docker` commands reach Skep.
-//! - [`swarm_mode_cleanup`] removes what Docker's own Swarm mode leaves on a host.
+//! - `swarm_mode_cleanup` removes what Docker's own Swarm mode leaves on a host.
 //! - [`core`] has the pure parts.
 
 pub mod core;

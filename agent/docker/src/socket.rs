@@ -1,6 +1,7 @@
 //! `skep docker-socket`: changes the Docker Engine's configuration, so that Skep can take over
 //! `/var/run/docker.sock`.
 
+mod daemon_json;
 pub mod listen_addresses;
 pub mod live_restore;
 pub mod takeover;

@@ -8,6 +8,7 @@ use skep_acme::core::inventory::{Inventory, ParseCache, read_inventory};
 use skep_acme::core::names::title;
 use skep_gateway::core::table::Table;
 use skep_manager::Manager;
+use skep_model::NodeId;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::health::{Certificate, HealthIssue, Observations, find};
@@ -73,7 +74,7 @@ pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
 
 /// Converts the health issues to findings for the local node. Omits issues about the local node and its
 /// disks, because the node has more recent data about itself.
-pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &str) -> Vec<Finding> {
+pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &NodeId) -> Vec<Finding> {
     issues.retain(|issue| !issue.matches("node", local_id) && !issue.matches("disk-full", local_id));
     let findings = issues.into_iter().map(|issue| issue.finding);
     let (mut down, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.id == "node-down");

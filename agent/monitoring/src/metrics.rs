@@ -7,8 +7,8 @@
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
 //! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::access`] |
 //!
-//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If
-//! the port is in use, binding is retried periodically.
+//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics_settings.rs` defines the
+//! setting. If the port is in use, binding is retried periodically.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -93,8 +93,8 @@ fn read(
 ) -> (skep_model::HostUsageStats, BTreeMap<String, TaskUsageStats>) {
     let mounts = skep_host::io::cgroup::mounts();
     let tasks = pids.iter().filter_map(|(task, pid)| {
-        let measure = io::process(&mounts, *pid)?;
-        Some((task.clone(), measure))
+        let usage = io::process(&mounts, *pid)?;
+        Some((task.clone(), usage))
     });
     (io::host(dirs, address), tasks.collect())
 }

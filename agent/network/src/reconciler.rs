@@ -93,9 +93,9 @@ impl NetworkReconciler {
         let mut link_due = None;
         let mut link_pause = LINK_DEBOUNCE;
         let mut desired_open = true;
-        // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them
-        // still runs.
-        let mut ingress_open = true;
+        // The floating IP, firewall and tunnel tasks stop before this task. Each flag says whether one of
+        // them still runs.
+        let mut floating_ip_open = true;
         let mut firewall_open = true;
         let mut tunnel_open = true;
         let mut waiting: Vec<ApplyRequest> = Vec::new();
@@ -108,7 +108,9 @@ impl NetworkReconciler {
                 changed = self.sources.alive.changed() => if changed.is_err() { break },
                 changed = self.sources.silent.changed() => if changed.is_err() { break },
                 changed = self.sources.withdrawn.changed() => if changed.is_err() { break },
-                changed = self.sources.ingress_problems.changed(), if ingress_open => ingress_open = changed.is_ok(),
+                changed = self.sources.floating_ip_problems.changed(), if floating_ip_open => {
+                    floating_ip_open = changed.is_ok();
+                }
                 changed = self.sources.tunnel.changed(), if tunnel_open => tunnel_open = changed.is_ok(),
                 changed = self.sources.locals.changed() => if changed.is_err() { break },
                 changed = self.sources.link_changes.changed() => {

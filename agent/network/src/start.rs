@@ -105,7 +105,7 @@ pub async fn start(
         alive: probes.probe.alive.clone(),
         silent: probes.probe.silent.clone(),
         withdrawn: probes.probe.withdrawn.clone(),
-        ingress_problems: probes.provider_problems,
+        floating_ip_problems: probes.provider_problems,
         tunnel: tunnel.state.clone(),
         locals: driver.connected_endpoints(),
         link_changes: Links::watch()?,

@@ -5,6 +5,7 @@
 //! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
 //! `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
 
+use std::convert::Infallible;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -112,8 +113,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let ended = tokio::select! {
         _ = terminate.recv() => Ok(None),
         _ = interrupt.recv() => Ok(None),
-        ended = &mut api => Err(anyhow::anyhow!("the API server ended: {ended:?}")),
-        failed = wait_for_failure(work) => Err(failed),
+        ended = &mut api => Err(anyhow!("the API server ended: {ended:?}")),
+        joined = work => {
+            let Err(panic) = joined;
+            Err(anyhow::Error::from(panic))
+        }
         data_root = detect_swarm_mode(&docker_socket) => Ok(Some(data_root)),
     };
     if !matches!(ended, Ok(Some(_))) {
@@ -182,11 +186,11 @@ fn reexec() -> anyhow::Error {
 }
 
 /// Resumes the swarm membership, sends READY to systemd, and keeps the status line up to date.
-async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
+async fn run_daemon(daemon: Arc<Daemon>) -> Infallible {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
-    // Wait for the network only if Docker is running. If it is not, it starts only after this agent's READY,
-    // and needs only the network driver's socket for that.
+    // Wait for the network only if Docker is running. Otherwise systemd starts Docker after this agent's
+    // READY, and Docker needs only the network driver's socket to start.
     if is_docker_running().await {
         daemon.wait_until_applied(NETWORK_READY_TIMEOUT).await;
     }
@@ -213,15 +217,6 @@ async fn is_docker_running() -> bool {
             tracing::debug!(error = format!("{error:#}"), "query systemd whether Docker runs");
             false
         }
-    }
-}
-
-/// Waits for the async task to fail, and returns its error. Never returns if the task succeeds.
-async fn wait_for_failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
-    match work.await {
-        Ok(Ok(())) => std::future::pending().await,
-        Ok(Err(error)) => error,
-        Err(error) => error.into(),
     }
 }
 

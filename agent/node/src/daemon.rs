@@ -1,7 +1,7 @@
 //! Holds this node's swarm membership, and the steps that `docker swarm init`, `join`, `leave` and `unlock`
 //! share. Each command has a file in `daemon/`. The Docker API calls these commands through `daemon/api.rs`.
-//! This file sets how long `init` and `join` wait for the node to be ready. It also sets how long requests
-//! wait for a starting manager.
+//! This file sets how long `init` and `join` wait for the node to be ready, and how long requests wait for a
+//! starting manager.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,8 @@ enum State {
     /// The stored state has not been read yet.
     Starting,
     Inactive,
-    Pending(String),
+    /// The node is joining, or its membership is stopped for a restart or for the agent's shutdown.
+    Pending,
     /// A manager is leaving. The text says what it is waiting for.
     Leaving(String),
     /// The manager's stored state needs the unlock key. Holds the node id.
@@ -135,7 +136,7 @@ impl Daemon {
         for error in member.stop(false).await {
             tracing::warn!(error, "stop the membership in order to start it again");
         }
-        self.state.send_replace(State::Pending(String::new()));
+        self.state.send_replace(State::Pending);
     }
 
     /// Waits until this node's manager runs, if it has one. Gives up `MANAGER_START_TIMEOUT` after the
@@ -169,7 +170,7 @@ impl Daemon {
     pub async fn shut_down(&self) {
         let member = self.lock_member().await.take();
         // The state is not set to `Inactive`, because that would mean that the node has left its swarm.
-        self.state.send_replace(State::Pending(String::new()));
+        self.state.send_replace(State::Pending);
         if let Some(member) = member {
             for error in member.stop(false).await {
                 tracing::warn!(error, "stop");

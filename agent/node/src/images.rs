@@ -1,5 +1,5 @@
-//! Fetches images that are in no registry from other nodes, and removes them when they are no longer needed. A
-//! manager relays each transfer, and refuses an image that is not assigned to this node.
+//! Fetches images that are in no registry from other nodes, and removes them when they are no longer needed.
+//! A manager relays each transfer, and refuses an image that is not assigned to this node.
 
 use std::collections::BTreeSet;
 use std::path::Path;

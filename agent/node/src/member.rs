@@ -22,13 +22,13 @@ use crate::state::{AgentContext, MemberChannels};
 use crate::{reconciler, session};
 
 mod anycast;
+mod attachment_cleanup;
 mod attachment_state;
-mod attachments;
-mod autostart;
 mod condition;
 mod engine_description;
 mod manager_discovery;
 mod network;
+mod restart_standalone_containers;
 mod role;
 #[cfg(test)]
 mod tests;
@@ -111,7 +111,7 @@ impl Member {
         member
     }
 
-    fn spawn_all(&mut self, context: &AgentContext, stored: Option<u64>) {
+    fn spawn_all(&mut self, context: &AgentContext, stored_raft_id: Option<u64>) {
         let channels = self.channels.clone();
         let engine = &context.engine;
         let desired = channels.desired.subscribe();
@@ -130,7 +130,7 @@ impl Member {
             channels: role::Channels::new(&channels),
             state_dir: context.state_dir.clone(),
             running: self.running.clone(),
-            stored_raft_id: stored,
+            stored_raft_id,
             unlock_key: self.initial_unlock_key.clone(),
             is_unsaved: false,
             newest_level: context.newest_level,
@@ -180,7 +180,7 @@ impl Member {
             engine.clone(),
             channels.description.clone(),
         ));
-        self.spawn(attachments::run(
+        self.spawn(attachment_cleanup::run(
             engine.clone(),
             channels.client.clone(),
             desired.clone(),
@@ -191,7 +191,11 @@ impl Member {
             network.clone(),
             desired.clone(),
         ));
-        self.spawn(autostart::run(engine.clone(), network, desired));
+        self.spawn(restart_standalone_containers::run(
+            engine.clone(),
+            network,
+            desired,
+        ));
         for controller in skep_volume::controllers(&volume_context(context, &channels)) {
             self.spawn(controller);
         }

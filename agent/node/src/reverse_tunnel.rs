@@ -40,7 +40,7 @@ impl TunnelOpener {
                 }
                 Err(error) => {
                     let container = request.container_id;
-                    tracing::info!(container, error = %chain(&error), "a manager was not reached");
+                    tracing::info!(container, error = %chain(&error), "cannot open a reverse tunnel to a manager");
                 }
             }
         }));

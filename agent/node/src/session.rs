@@ -85,7 +85,7 @@ pub struct Setup {
 struct Session {
     channels: Channels,
     storage: Storage,
-    high_water_mark: SeenIndexFile,
+    seen_index: SeenIndexFile,
     logs: LogStreamer,
     tunnels: TunnelOpener,
     /// The last node status that was passed to the RPC client.
@@ -98,7 +98,7 @@ struct Session {
 /// Runs until it is dropped. `connect` starts a client, which finds the leader and reconnects by itself.
 pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle) {
     let channels = setup.channels;
-    let seen = SeenIndexFile::new(&setup.state_dir, channels.writes.clone());
+    let seen_index = SeenIndexFile::new(&setup.state_dir, channels.writes.clone());
     let mut session = Session {
         storage: Storage::new(
             &setup.state_dir,
@@ -109,11 +109,11 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
             address: channels.address.clone(),
             data_path_address: channels.data_path_address.clone(),
             newest_level: setup.newest_level,
-            seen: in_place(|| seen.load()),
+            seen: in_place(|| seen_index.load()),
             ..NodeStatus::default()
         },
         channels,
-        high_water_mark: seen,
+        seen_index,
         logs: setup.logs,
         tunnels: setup.tunnels,
         connected: false,
@@ -193,7 +193,7 @@ impl Session {
                 self.report_tasks(client).await?;
             }
             SessionEvent::CommitProof(seen) => {
-                if let Err(error) = self.high_water_mark.store_throttled(&seen).await {
+                if let Err(error) = self.seen_index.store_throttled(&seen).await {
                     tracing::warn!(error = %chain(&error), "cannot save the swarm's high-water mark");
                 }
             }

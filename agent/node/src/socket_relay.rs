@@ -1,5 +1,5 @@
-//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait
-//! while the agent restarts. If the agent stays down, requests go to the Docker Engine instead. Requests
+//! `skep relay`: forwards connections from `/var/run/docker.sock` to the agent. Decides how long requests
+//! wait while the agent restarts. If the agent stays down, requests go to the Docker Engine instead. Requests
 //! about the swarm then get the error "Skep is not running on this node".
 //!
 //! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker

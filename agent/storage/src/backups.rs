@@ -1,6 +1,6 @@
 //! Backs up directories to a restic repository, and restores them. Every function here blocks.
 //!
-//! `restic.rs` is the only file that uses the library `rustic_core`. It accesses the repository through a
+//! `restic` is the only module that uses the library `rustic_core`. It accesses the repository through a
 //! [`Storage`], reads directories through `source.rs`, and writes directories through `restore_writer.rs`.
 //! `retention.rs` decides which backups are kept.
 

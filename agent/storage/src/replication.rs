@@ -18,7 +18,7 @@ mod store;
 mod tests;
 mod verify;
 
-pub use layout::StandbyStatus;
+pub use layout::{RecoveryTimes, StandbyStatus};
 pub use replicator::Replicator;
 pub use restore_recovery_point::{send_back, unpack};
 pub use standby::{read_status, run_standby};

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 pub use self::pass::PassStats;
 use self::pass::Session;
-use self::session_runner::Driver;
+use self::session_runner::SessionRunner;
 pub use self::transfer::Progress;
 use crate::error::Error;
 use crate::options::Options;
@@ -23,7 +23,7 @@ use crate::options::Options;
 ///
 /// A sender cannot be used again after an error, or after one of its futures was dropped. Dropping the sender
 /// stops its work. It never modifies the source directory.
-pub struct Sender(Driver<Session>);
+pub struct Sender(SessionRunner<Session>);
 
 impl Sender {
     /// Connects to the receiver, and waits until the receiver has listed and hashed its existing data. The
@@ -34,9 +34,9 @@ impl Sender {
         options: Options,
         progress: watch::Sender<Progress>,
     ) -> Result<Self, Error> {
-        let mut driver = Driver::new(stream, Session::new(dir.to_path_buf(), options, progress));
-        driver.run(Session::receive_listing).await?;
-        Ok(Self(driver))
+        let mut runner = SessionRunner::new(stream, Session::new(dir.to_path_buf(), options, progress));
+        runner.run(Session::receive_listing).await?;
+        Ok(Self(runner))
     }
 
     /// Sends the changes. Programs may write meanwhile, so the target's files are not a consistent snapshot

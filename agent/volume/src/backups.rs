@@ -4,14 +4,12 @@
 //!
 //! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs`
 //!   holds their shared context.
-//! - `backup_requests.rs` handles the `skep volume` commands, and `other_swarms.rs` finds the volumes of a
-//!   lost swarm.
-//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does
-//!   the freeze (`freezer.rs`).
+//! - `other_swarms.rs` finds the volumes of a lost swarm.
+//! - All work on the repository runs in a separate process (`worker_client.rs`, `worker.rs`, `s3.rs`), and so
+//!   does the freeze (`freezer.rs`).
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
-pub(crate) mod client;
 mod job;
 pub mod other_swarms;
 mod restore;
@@ -20,6 +18,7 @@ mod s3;
 mod save;
 pub(crate) mod scratch;
 pub mod worker;
+pub(crate) mod worker_client;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,9 +40,9 @@ use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
-use client::Work;
 use job::Job;
 use scratch::Scratch;
+use worker_client::Work;
 
 /// How often the leader checks for backups that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -151,21 +150,15 @@ async fn run_job(job: Job) {
 
 async fn prune(job: &Job) -> Result<String, VolumeError> {
     job.report_step("removing old backups");
-    let swarm = job.context.cluster_id.clone();
-    let now = job.clock.now();
-    Ok(
-        match job
-            .work::<Option<usize>>(Work::Prune {
-                swarm,
-                now,
-                keep: job.assignment().recorded,
-            })
-            .await?
-        {
-            Some(count) => format!("removed {count} old backups"),
-            None => "the swarm's key may not delete, so all backups stay".to_string(),
-        },
-    )
+    let work = Work::Prune {
+        swarm: job.context.cluster_id.clone(),
+        now: job.context.clock.now(),
+        keep: job.assignment().recorded,
+    };
+    Ok(match job.work::<Option<usize>>(work).await? {
+        Some(count) => format!("removed {count} old backups"),
+        None => "the swarm's key may not delete, so all backups stay".to_string(),
+    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Tracks the identity of this node's volumes, and reports to the managers which data the node has. The
 //! managers' rules are in `control/orchestrator/src/volume_data/records.rs`.
 //!
-//! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them
-//!   with the managers' record.
+//! - `local/marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares
+//!   them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `requests.rs` serves `skep volume choose` on a manager.
 
@@ -19,7 +19,7 @@ use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{
     Assignments, NodeId, ReportVolumes, TaskId, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus,
 };
-use skep_orchestrator::volume_data::records::disk_state::{self, Step};
+use skep_orchestrator::volume_data::records::verify_on_node::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -171,14 +171,15 @@ impl Node {
                 return Ok(VolumeState::Unreadable);
             }
         };
-        if assignment.source() == VolumeSource::Existing && disk_state::step(assignment, &disk) == Step::Mark
+        if assignment.source() == VolumeSource::Existing
+            && verify_on_node::step(assignment, &disk) == Step::Mark
         {
             match crate::local::verify::mark(&self.store, assignment.expected.clone()).await {
                 Ok(()) => return Ok(VolumeState::InPlace),
                 Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
             }
         }
-        Ok(disk_state::state(assignment, &disk))
+        Ok(verify_on_node::state(assignment, &disk))
     }
 }
 

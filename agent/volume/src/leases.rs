@@ -33,7 +33,6 @@ use config::{Files, LeaseConfig, WatchdogConfig};
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
-    let votes = witness_server::VoteFile::new(&context.state_dir);
     let host = Node {
         files: Files::new(&context.state_dir, &context.run_dir),
         context: &context,
@@ -41,7 +40,7 @@ pub async fn run(context: NodeContext) {
     };
     tokio::join!(
         supervisor::run(&host, context.desired.clone()),
-        witness_server::run(&context, votes)
+        witness_server::run(&context)
     );
 }
 

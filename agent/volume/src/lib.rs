@@ -10,9 +10,9 @@
 //! | [`leases`] | fences the source before a standby takes over |
 //!
 //! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and
-//! [`freezer`]. [`backup_requests`] handles the `skep volume` commands on a manager.
+//! [`freezer`]. [`api`] handles the `skep volume` commands on a manager.
 
-pub mod backup_requests;
+pub mod api;
 pub mod backups;
 mod context;
 mod error;
@@ -21,6 +21,7 @@ pub mod identity;
 pub mod leases;
 pub mod local;
 mod moves;
+mod passes;
 mod process;
 pub mod replication;
 mod report;

@@ -11,6 +11,7 @@
 //! in its assignments and from the files on its disk.
 
 mod host;
+mod shared_steps;
 mod source;
 mod target;
 #[cfg(test)]
@@ -20,7 +21,6 @@ use skep_model::{MoveAssignment, MoveStatus, ReportMove};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
-use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;
@@ -35,12 +35,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
         // Cached assignments may show an outdated phase, so only assignments from the managers count.
         if current.complete {
             tasks.sync(&current.assignments.moves, |assignment| {
-                run_move(
-                    Store::new(&context),
-                    context.clone(),
-                    listener.clone(),
-                    assignment,
-                )
+                run_move(context.clone(), listener.clone(), assignment)
             });
         }
         if desired.changed().await.is_err() {
@@ -49,12 +44,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
     }
 }
 
-async fn run_move(
-    store: Store,
-    context: NodeContext,
-    listener: Listener,
-    assignment: watch::Receiver<MoveAssignment>,
-) {
+async fn run_move(context: NodeContext, listener: Listener, assignment: watch::Receiver<MoveAssignment>) {
     let MoveAssignment {
         id,
         is_source,
@@ -63,7 +53,7 @@ async fn run_move(
     } = assignment.borrow().clone();
     tracing::info!(%id, is_source, ?volumes, "taking part in a move of volumes");
     let status = watch::Sender::new(MoveStatus::default());
-    let host = Host::new(store, context.clone(), listener, assignment.clone());
+    let host = Host::new(context.clone(), listener, assignment.clone());
     let work = async {
         match is_source {
             true => source::run(&host, assignment, &status).await,

@@ -29,3 +29,11 @@ impl<K: Clone + Ord, T: Clone + PartialEq> TaskSet<K, T> {
         gone
     }
 }
+
+/// Waits until the assignment meets a condition. Never returns if the assignment is gone, because its task is
+/// then being dropped.
+pub async fn until<T>(assignment: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
+    if assignment.clone().wait_for(condition).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -13,8 +13,9 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
 use crate::core::name_lookup;
+use crate::daemon::page_not_found;
 use crate::events::now;
-use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
+use crate::response::{ApiResult, bad_request, lookup, ok, read_skep_json, require_manager};
 use crate::swarm::set_labels;
 
 const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
@@ -138,6 +139,6 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
         ("POST", []) => update_settings(api, body).await,
         ("GET", [service]) => history(api, service).await,
         ("POST", [service, "run"]) => start(api, service, body).await,
-        _ => Err(api_error(hyper::StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use skep_manager::{Manager, UnlockKey};
 use skep_model::api::alerts::AlertTest;
-use skep_model::api::ingress::IngressStatus;
+use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
@@ -142,7 +142,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError>;
     /// Makes this node the only manager of the swarm in `backup`. Returns the manager's `host:port`.
     async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError>;
-    /// Tells this node the current address of a manager (`skep swarm reconnect`). Returns the manager's
+    /// Gives this node the current address of a manager (`skep swarm reconnect`). Returns the manager's
     /// `host:port`.
     async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError>;
     /// The problems of this node's network, for `docker info`.
@@ -186,8 +186,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
         Status::default()
     }
     /// The floating IPs and their active nodes.
-    fn ingress(&self) -> IngressStatus {
-        IngressStatus::default()
+    fn floating_ips(&self) -> FloatingIpStatusList {
+        FloatingIpStatusList::default()
     }
     /// The resource usage of this node and its tasks.
     async fn measure(&self) -> Option<NodeUsageStats> {
@@ -227,7 +227,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
     }
 }
 
-fn page_not_found() -> ApiError {
+/// The error for a path that has no endpoint.
+pub fn page_not_found() -> ApiError {
     ApiError {
         status: 404,
         message: "page not found".to_string(),

@@ -1,16 +1,16 @@
 //! Serves `POST /skep/ui`, which turns the dashboard (crate `agent/dashboard/`) on or off.
-//! `control/orchestrator/src/dashboard.rs` defines the settings.
+//! `control/orchestrator/src/dashboard_settings.rs` defines the settings.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde_json::json;
 use skep_manager::{Manager, dashboard_cert};
+use skep_model::api::EmptyResponse;
 use skep_model::api::ui::SetUi;
 use skep_model::id::object_id;
 use skep_model::{
     Change, CreateSecretOrConfig, RemoveSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec,
 };
-use skep_orchestrator::dashboard::{
+use skep_orchestrator::dashboard_settings::{
     CERTIFICATE_LABEL, CHANGES_LABEL, LISTEN_LABEL, SECRET_NAME, certificate, parse_listen_address,
 };
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -38,7 +38,7 @@ pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
         };
         manager.propose(Change::RemoveSecretOrConfig(change)).await?;
     }
-    ok(&json!({}))
+    ok(&EmptyResponse {})
 }
 
 async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(), ApiError> {

@@ -19,7 +19,7 @@ use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use skep_common::chain;
 use skep_manager::{Leader, Manager};
-use skep_model::api::ingress::IngressStatus;
+use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::{NodeId, NodeUsageStats};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
@@ -133,7 +133,7 @@ async fn publish_snapshots(
             leader: leader
                 .borrow_and_update()
                 .as_ref()
-                .map(|leader: &Leader| leader.node_id.to_string()),
+                .map(|leader: &Leader| leader.node_id.clone()),
             status: status.borrow_and_update().clone().unwrap_or_default(),
         };
         let previous = before
@@ -168,7 +168,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
         let new = RuntimeStatus {
             health: status.health,
             findings: status.findings,
-            active_nodes: active_nodes(&api.daemon.ingress()),
+            active_nodes: active_nodes(&api.daemon.floating_ips()),
         };
         sender.send_if_modified(|old| {
             let is_new = old.as_deref() != Some(&new);
@@ -181,8 +181,8 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
     }
 }
 
-fn active_nodes(ingress: &IngressStatus) -> BTreeMap<String, String> {
-    let rows = ingress.addresses.iter();
+fn active_nodes(floating_ips: &FloatingIpStatusList) -> BTreeMap<String, String> {
+    let rows = floating_ips.addresses.iter();
     rows.filter_map(|row| Some((row.ip().to_string(), row.holder.clone()?)))
         .collect()
 }

@@ -15,7 +15,7 @@ use skep_orchestrator::network::dns_zones::{
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::timeout;
 
-use crate::daemon::ApiError;
+use crate::daemon::{ApiError, page_not_found};
 use crate::io::engine::read_from_node;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
@@ -30,7 +30,7 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
         ("GET", []) => list(api).await,
         ("POST", []) => add(api, body).await,
         ("DELETE", [name]) => remove(api, name).await,
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-use skep_model::{ExposedServiceAssignment, HostResolution, Task, v4};
+use skep_model::api::gateway::{BackendInfo, ExposedServiceInfo, GatewayInfo, HostInfo};
+use skep_model::{ExposedServiceAssignment, HostResolution, ServiceSpec, Task, v4};
 use skep_orchestrator::gateway::{no_network_error, routes};
 use skep_orchestrator::state::{ClusterState, serves};
 
@@ -13,10 +13,10 @@ use crate::response::{ApiResult, ok};
 
 pub async fn show(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    ok(&gateway_json(&state))
+    ok(&gateway_info(&state))
 }
 
-fn gateway_json(state: &ClusterState) -> Value {
+fn gateway_info(state: &ClusterState) -> GatewayInfo<&ServiceSpec> {
     let assignments = routes(state);
     let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks.values().filter(|task| serves(state, task)) {
@@ -24,12 +24,12 @@ fn gateway_json(state: &ClusterState) -> Value {
     }
     let services = assignments.exposed.values();
     let services = services.map(|service| {
-        service_json(
+        service_info(
             service,
             &tasks.remove(service.service_id.as_str()).unwrap_or_default(),
         )
     });
-    let services: Vec<Value> = services.collect();
+    let services: Vec<ExposedServiceInfo> = services.collect();
     let gateway = assignments.gateways.into_values().next();
     let is_on = gateway.is_some();
     let gateway = gateway.unwrap_or_default();
@@ -37,50 +37,54 @@ fn gateway_json(state: &ClusterState) -> Value {
         .cluster
         .as_ref()
         .and_then(|cluster| cluster.saved_gateway.as_deref());
-    json!({
-        "is_on": is_on,
-        "saved_spec": saved,
-        "settings": saved.map_or(&gateway.labels, |spec| &spec.labels),
-        "hosts": hosts(&gateway.hosts),
-        "services": services,
-    })
+    GatewayInfo {
+        is_on,
+        saved_spec: saved,
+        settings: saved.map_or(gateway.labels, |spec| spec.labels.clone()),
+        hosts: hosts(&gateway.hosts),
+        services,
+    }
 }
 
-/// Encodes a service in the format in which the nodes' gateways receive it (see
-/// `ingress/gateway/src/feed.rs`).
-fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
+fn service_info(service: &ExposedServiceAssignment, tasks: &[&Task]) -> ExposedServiceInfo {
     let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();
         let network = networks.find(|network| network.network_id == service.network_id)?;
-        Some(json!({"task_id": task.id, "address": v4(&network.addresses)?.to_string()}))
+        Some(BackendInfo {
+            task_id: task.id.clone(),
+            address: v4(&network.addresses)?.into(),
+        })
     });
     let on_host = service.on_host.iter().flat_map(|on_host| &on_host.tasks);
-    let on_host =
-        on_host.map(|task| json!({"task_id": task.task_id, "address": task.address.ip().to_string()}));
+    let on_host = on_host.map(|task| BackendInfo {
+        task_id: task.task_id.clone(),
+        address: task.address.ip(),
+    });
     let error = match &service.on_host {
         Some(on_host) => on_host.error.clone(),
         None if service.network_id.is_empty() => no_network_error(&service.name),
         None => String::new(),
     };
-    json!({
-        "id": service.service_id,
-        "name": service.name,
-        "stack": service.stack,
-        "labels": service.labels,
-        "hosts": hosts(&service.hosts),
-        "bound_middlewares": service.bound_middlewares,
-        "bound_load_balancers": service.bound_load_balancers,
-        "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
-        "error": error,
-    })
+    ExposedServiceInfo {
+        id: service.service_id.clone(),
+        name: service.name.clone(),
+        stack: service.stack.clone(),
+        labels: service.labels.clone(),
+        hosts: hosts(&service.hosts),
+        bound_middlewares: service.bound_middlewares.clone(),
+        bound_load_balancers: service.bound_load_balancers.clone(),
+        tasks: on_overlay.chain(on_host).collect(),
+        error,
+    }
 }
 
-fn hosts(hosts: &BTreeMap<String, HostResolution>) -> Value {
-    let host_json = |host: &HostResolution| json!({"display_names": host.display_names, "error": host.error});
-    Value::Object(
-        hosts
-            .iter()
-            .map(|(name, host)| (name.clone(), host_json(host)))
-            .collect(),
-    )
+fn hosts(hosts: &BTreeMap<String, HostResolution>) -> BTreeMap<String, HostInfo> {
+    let info = |host: &HostResolution| HostInfo {
+        display_names: host.display_names.clone(),
+        error: host.error.clone(),
+    };
+    hosts
+        .iter()
+        .map(|(name, host)| (name.clone(), info(host)))
+        .collect()
 }

@@ -20,16 +20,16 @@ use skep_orchestrator::local_image::{self, LABEL};
 use tokio::time::timeout;
 
 use crate::Api;
-use crate::core::image::is_reference;
+use crate::core::image_name::is_reference;
 use crate::core::local_image::{Origin, Source, choose, may_be_built, previous, source, was_pulled};
 use crate::core::name_lookup;
 use crate::core::query::Query;
-use crate::daemon::ApiError;
+use crate::daemon::{ApiError, page_not_found};
 use crate::io::engine::read;
 use crate::io::image_store::{ImageStore, adopt_on_node};
 use crate::proxy::{ApiRequest, proxy_with_body};
 use crate::response::{
-    ApiResult, api_error, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
+    ApiResult, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
 };
 
 /// The timeout for inspecting an image. It is short, because services with registry images must work even if
@@ -268,7 +268,7 @@ pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, bod
             .await
             .and_then(|()| empty(StatusCode::OK)),
         "PUT" if is_reference(tag) && store.adopt(reference, tag).await? => empty(StatusCode::OK),
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 

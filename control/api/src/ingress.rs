@@ -7,8 +7,8 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use skep_model::api::ingress::{
-    AddAddress, AddressAdded, AddressMoved, AllowLists, Ipv6Status, MoveAddress, ServiceAllowList,
-    ServiceIpv6, SetAllowList, SetIpv6,
+    AddFloatingIpRequest, AllowLists, FloatingIpAdded, FloatingIpMoved, Ipv6Status, MoveFloatingIpRequest,
+    ServiceAllowList, ServiceIpv6, SetAllowList, SetIpv6,
 };
 use skep_model::id::object_id;
 use skep_model::{Change, CreateFloatingIp, FloatingIpId, FloatingIpSpec, MoveFloatingIp, RemoveFloatingIp};
@@ -31,7 +31,7 @@ pub fn list(api: &Api) -> ApiResult {
 }
 
 pub async fn create(api: &Api, body: Incoming) -> ApiResult {
-    let AddAddress {
+    let AddFloatingIpRequest {
         address,
         interface,
         constraints,
@@ -48,7 +48,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     };
     let applied = manager.propose(Change::CreateFloatingIp(create)).await?;
     let address = applied.address.map(|address| address.to_string());
-    json_response(StatusCode::CREATED, &AddressAdded { id, address })
+    json_response(StatusCode::CREATED, &FloatingIpAdded { id, address })
 }
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
@@ -61,7 +61,7 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 }
 
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
-    let target: MoveAddress = read_skep_json(body).await?;
+    let target: MoveFloatingIpRequest = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
     let (_, address) = lookup(&manager, |state| name_lookup::floating_ip(state, reference)).await?;
     let (_, node) = lookup(&manager, |state| name_lookup::node(state, &target.node)).await?;
@@ -70,7 +70,7 @@ pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
         node_id: node.id.clone(),
     };
     manager.propose(Change::MoveFloatingIp(change)).await?;
-    ok(&AddressMoved {
+    ok(&FloatingIpMoved {
         address: format_ip(&address),
         node: node_name(&node).to_string(),
     })

@@ -31,7 +31,7 @@ mod metrics;
 mod migration;
 mod networks;
 mod nodes;
-pub mod overlays;
+mod overlays;
 mod policy;
 mod port_forward;
 mod proxy;
@@ -81,7 +81,6 @@ use remote_containers::{Caller, Execs};
 use resource_usage::cache::UsageCache;
 use response::{ApiResult, Body, api_error, error_response};
 
-pub use self::core::move_proposal::{MoveRow, Proposal, ProposedMove};
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,
@@ -91,8 +90,6 @@ pub use logs::container_log;
 pub use remote_containers::InboundTunnel;
 pub use resource_usage::fetch_node_usage;
 pub use route::is_swarm_path;
-pub use stack::{StackCheck, UnrecordedVolume, UnrecordedVolumes};
-pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);

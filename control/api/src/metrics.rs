@@ -5,7 +5,7 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::api::metrics::{MetricsConfig, SetMetrics};
-use skep_orchestrator::metrics::{
+use skep_orchestrator::metrics_settings::{
     ALLOW_LABEL, LISTEN_LABEL, parse_allowed, parse_listen, service_publishing, settings,
 };
 

@@ -4,16 +4,18 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request};
 use serde::Serialize;
-use serde_json::json;
 use skep_model::SecretOrConfigKind;
+use skep_model::api::EmptyResponse;
+use skep_model::api::net::RekeyResponse;
 
 use crate::core::query::{Query, decode};
 use crate::core::version;
+use crate::daemon::page_not_found;
 use crate::proxy::{ApiRequest, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
-use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
+use crate::response::{ApiResult, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
     images, ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward,
@@ -58,7 +60,9 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
                 ..,
             ],
         ) => route_swarm(api, method.as_str(), &segments, call, &query).await,
-        (_, ["skep", "ingress", "addresses", ..]) => route_ingress(api, &method, &segments[3..], call).await,
+        (_, ["skep", "ingress", "addresses", ..]) => {
+            route_floating_ips(api, &method, &segments[3..], call).await
+        }
         ("GET", ["skep", "ingress", "ipv6"]) => ingress::ipv6(api).await,
         ("POST", ["skep", "ingress", "ipv6"]) => ingress::set_ipv6(api, call.request.into_body()).await,
         ("GET", ["skep", "ingress", "allow"]) => ingress::allowed(api).await,
@@ -121,21 +125,23 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         }
         ("POST", ["skep", "import"]) => migration::propose(api, call.request.into_body()).await,
         ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
-        ("GET", ["skep", "ingress"]) => ok(&api.daemon.ingress()),
+        ("GET", ["skep", "ingress"]) => ok(&api.daemon.floating_ips()),
         ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),
         ("GET", ["skep", "dns", "status"]) => ok_or_not_found(api.daemon.dns_status().await),
         ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
         ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.handle_get(&segments[1..].join("/")).await),
-        ("POST", ["skep", "net", "rekey"]) => ok(&json!({"begun": api.daemon.rekey().await?})),
+        ("POST", ["skep", "net", "rekey"]) => ok(&RekeyResponse {
+            begun: api.daemon.rekey().await?,
+        }),
         ("POST", ["skep", "alert", "test"]) => ok(&api.daemon.test_alert().await?),
         ("POST", ["skep", "ui", "link", duration, access @ ..]) => {
             ok(&api.daemon.ui_link(duration, access == ["change"]).await?)
         }
         ("POST", ["skep", "shutdown"]) => {
             api.daemon.notify_host_shutdown();
-            ok(&json!({}))
+            ok(&EmptyResponse {})
         }
-        ("POST", ["skep", ..]) => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        ("POST", ["skep", ..]) => Err(page_not_found()),
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,
@@ -209,16 +215,16 @@ fn is_served_during_startup(segments: &[&str]) -> bool {
 }
 
 fn ok_or_not_found(response: Option<impl Serialize>) -> ApiResult {
-    ok(&response.ok_or_else(|| api_error(StatusCode::NOT_FOUND, "page not found"))?)
+    ok(&response.ok_or_else(page_not_found)?)
 }
 
-async fn route_ingress(api: &Api, method: &Method, rest: &[&str], call: ApiRequest) -> ApiResult {
+async fn route_floating_ips(api: &Api, method: &Method, rest: &[&str], call: ApiRequest) -> ApiResult {
     match (method.as_str(), rest) {
         ("GET", []) => ingress::list(api),
         ("POST", []) => ingress::create(api, call.request.into_body()).await,
         ("DELETE", [address]) => ingress::remove(api, address).await,
         ("POST", [address, "move"]) => ingress::move_to(api, address, call.request.into_body()).await,
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 
@@ -268,6 +274,6 @@ async fn route_swarm(
         (_, ["configs", rest @ ..]) => {
             secrets_configs::handle(api, SecretOrConfigKind::Config, method, rest, call, query).await
         }
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }

@@ -3,7 +3,6 @@
 //!
 //! Responses never include a hash of the content, because a hash would allow offline password guessing.
 
-use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::api::secrets::{ContentRequest, ContentResponse, ContentVersion};
 use skep_model::{
@@ -15,8 +14,9 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
 use crate::core::name_lookup;
+use crate::daemon::page_not_found;
 use crate::events::now;
-use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
+use crate::response::{ApiResult, bad_request, lookup, ok, read_skep_json, require_manager};
 
 pub async fn handle(
     api: &Api,
@@ -29,26 +29,29 @@ pub async fn handle(
     let request: Option<ContentRequest> = match method {
         "GET" => None,
         "POST" => Some(read_skep_json(body).await?),
-        _ => return Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => return Err(page_not_found()),
     };
     manager.barrier().await?;
-    let (state, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
+    let (state, object) = lookup(&manager, |state| {
+        name_lookup::secret_or_config(state, kind, reference)
+    })
+    .await?;
     let Some(request) = request else {
-        return ok(&versions(&state, kind, &payload));
+        return ok(&versions(&state, kind, &object));
     };
     let keeps_content = request.revoke && request.data.is_empty();
     let data = (!keeps_content).then_some(request.data);
     let response = compare(
         &state,
         kind,
-        &payload,
-        data.as_deref().unwrap_or(&payload.spec.data),
+        &object,
+        data.as_deref().unwrap_or(&object.spec.data),
     )
     .map_err(|rejection| bad_request(rejection.message))?;
     if !request.dry_run {
         let change = UpdateContent {
             kind: kind.into(),
-            id: payload.id.clone(),
+            id: object.id.clone(),
             data,
             roll_out: request.roll_out,
             revoke: request.revoke,
@@ -63,28 +66,28 @@ pub async fn handle(
 fn compare(
     state: &ClusterState,
     kind: SecretOrConfigKind,
-    payload: &SecretOrConfig,
+    object: &SecretOrConfig,
     data: &[u8],
 ) -> Result<ContentResponse, Rejection> {
-    let changed = payload.spec.data != data;
+    let changed = object.spec.data != data;
     if changed {
         check_size(kind, data)?;
-        check_replaceable(kind, &payload.spec)?;
+        check_replaceable(kind, &object.spec)?;
     }
     let services = service_names(state, |service| {
-        let revision = revision_in(&service.spec.task, kind, &payload.id);
-        revision.is_some_and(|revision| payload.content(revision).is_none_or(|used| used != data))
+        let revision = revision_in(&service.spec.task, kind, &object.id);
+        revision.is_some_and(|revision| object.content(revision).is_none_or(|used| used != data))
     });
     Ok(ContentResponse { changed, services })
 }
 
-fn versions(state: &ClusterState, kind: SecretOrConfigKind, payload: &SecretOrConfig) -> Vec<ContentVersion> {
+fn versions(state: &ClusterState, kind: SecretOrConfigKind, object: &SecretOrConfig) -> Vec<ContentVersion> {
     let now = now();
-    let old = payload.old_contents.iter().rev();
+    let old = object.old_contents.iter().rev();
     let old = old.map(|old| (old.revision, Some((now - old.replaced_at) / SECOND)));
-    let all = [(payload.revision, None)].into_iter().chain(old);
+    let all = [(object.revision, None)].into_iter().chain(old);
     let versions = all.map(|(revision, replaced_seconds_ago)| {
-        let uses = |spec: &ServiceSpec| revision_in(&spec.task, kind, &payload.id) == Some(revision);
+        let uses = |spec: &ServiceSpec| revision_in(&spec.task, kind, &object.id) == Some(revision);
         ContentVersion {
             replaced_seconds_ago,
             services: service_names(state, |service| uses(&service.spec)),

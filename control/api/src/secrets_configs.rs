@@ -12,14 +12,15 @@ use skep_model::{
 };
 use skep_orchestrator::labels::Scope;
 
-use crate::core::dto::secret_config::{SecretOrConfigDto, payload_dto};
+use crate::core::dto::secret_config::{SecretOrConfigDto, secret_or_config_dto};
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::core::{name_lookup, unsupported};
+use crate::daemon::page_not_found;
 use crate::proxy::ApiRequest;
 use crate::response::{
-    ApiResult, api_error, bad_request, decode, empty, filters, json as json_response, lookup,
-    not_implemented, ok, parse_value, read_bytes, read_json, require_manager,
+    ApiResult, bad_request, decode, empty, filters, json as json_response, lookup, not_implemented, ok,
+    parse_value, read_bytes, read_json, require_manager,
 };
 use crate::{Api, labels};
 
@@ -41,7 +42,7 @@ pub async fn handle(
         ("GET", [id]) => inspect(api, kind, id).await,
         ("POST", [id, "update"]) => update(api, kind, id, call.request.into_body(), query).await,
         ("DELETE", [id]) => remove(api, kind, id).await,
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 
@@ -60,22 +61,25 @@ fn list(api: &Api, kind: SecretOrConfigKind, query: &Query) -> ApiResult {
         .iter()
         .all(|key| filters.get(key).is_empty());
     let state = manager.state().borrow().clone();
-    let chosen = state.secrets_or_configs(kind).values().filter(|payload| {
-        let name = &payload.spec.name;
+    let chosen = state.secrets_or_configs(kind).values().filter(|object| {
+        let name = &object.spec.name;
         let is_match = is_unfiltered
-            || has_prefix("id", &payload.id)
+            || has_prefix("id", &object.id)
             || has_prefix("name", name)
             || filters.get("names").contains(name);
-        is_match && filters.matches_labels("label", &payload.spec.labels)
+        is_match && filters.matches_labels("label", &object.spec.labels)
     });
-    let dtos: Vec<SecretOrConfigDto> = chosen.map(|payload| payload_dto(kind, payload)).collect();
+    let dtos: Vec<SecretOrConfigDto> = chosen.map(|object| secret_or_config_dto(kind, object)).collect();
     ok(&dtos)
 }
 
 async fn inspect(api: &Api, kind: SecretOrConfigKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
-    ok(&payload_dto(kind, &payload))
+    let (_, object) = lookup(&manager, |state| {
+        name_lookup::secret_or_config(state, kind, reference)
+    })
+    .await?;
+    ok(&secret_or_config_dto(kind, &object))
 }
 
 fn scope(kind: SecretOrConfigKind) -> Scope {
@@ -127,11 +131,14 @@ async fn update(
     let version = query.get("version").parse();
     let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
-    labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
+    let (_, object) = lookup(&manager, |state| {
+        name_lookup::secret_or_config(state, kind, reference)
+    })
+    .await?;
+    labels::check(api, scope(kind), &spec.labels, Some(&object.spec.labels))?;
     let change = UpdateSecretOrConfig {
         kind: kind.into(),
-        id: payload.id.clone(),
+        id: object.id.clone(),
         version,
         spec,
     };
@@ -141,10 +148,13 @@ async fn update(
 
 async fn remove(api: &Api, kind: SecretOrConfigKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = lookup(&manager, |state| name_lookup::payload(state, kind, reference)).await?;
+    let (_, object) = lookup(&manager, |state| {
+        name_lookup::secret_or_config(state, kind, reference)
+    })
+    .await?;
     let change = RemoveSecretOrConfig {
         kind: kind.into(),
-        id: payload.id.clone(),
+        id: object.id.clone(),
     };
     manager.propose(Change::RemoveSecretOrConfig(change)).await?;
     empty(StatusCode::NO_CONTENT)

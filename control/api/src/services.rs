@@ -1,6 +1,6 @@
 //! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`,
-//! registry credentials and networks. `control/orchestrator/src/validate.rs` checks the other options, and
-//! `control/orchestrator/src/apply/service.rs` allocates ports and VIPs.
+//! registry credentials and networks. `control/orchestrator/src/check/service.rs` checks the other options,
+//! and `control/orchestrator/src/apply/service.rs` allocates ports and VIPs.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::swarm_summary::ServiceStatus;
 use skep_orchestrator::volume::moves;
-use skep_orchestrator::{gateway, service_defaults, validate};
+use skep_orchestrator::{check, gateway, service_defaults};
 
 use crate::core::container::is_predefined;
 use crate::core::dto::service::ServiceDto;
 use crate::core::local_image::Origin;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
-use crate::core::{image, name_generator, name_lookup, unsupported, versioned_options};
+use crate::core::{image_name, name_generator, name_lookup, unsupported, versioned_options};
 use crate::daemon::ApiError;
 use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
@@ -114,7 +114,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     images::resolve(api, &manager, &mut spec, Origin::Built, None).await?;
     let id = object_id(rand::random());
     let mut response = json!({"ID": id});
-    let warnings = validate::warnings(&spec);
+    let warnings = check::service::warnings(&spec);
     if !warnings.is_empty() {
         response["Warnings"] = json!(warnings);
     }
@@ -150,8 +150,8 @@ pub async fn update(
         Some(given) => Some(given),
         None => stored_auth(&service, query.get("registryAuthFrom"))?,
     };
-    // Tell `docker service update` from `scale`: `update` always sends credentials or `registryAuthFrom`, and
-    // `scale` sends neither (docker/cli cli/command/service/update.go, scale.go).
+    // Distinguish `docker service update` from `scale`: `update` always sends credentials or
+    // `registryAuthFrom`, and `scale` sends neither (docker/cli cli/command/service/update.go, scale.go).
     let names_auth = query.has("registryAuthFrom") || registry_auth(&parts.headers).is_some();
     let origin = match (is_read_back, names_auth) {
         (false, _) => Origin::Built,
@@ -164,7 +164,7 @@ pub async fn update(
     };
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);
-    let mut warnings = validate::warnings(restored.unwrap_or(&spec));
+    let mut warnings = check::service::warnings(restored.unwrap_or(&spec));
     if let Some(restored) = restored {
         warnings.extend(revisions::rollback_warnings(&state, restored));
     }
@@ -196,7 +196,7 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 /// Checks the image's name, and replaces the names of networks by their ids. `apply` checks the rest.
 async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let reference = &spec.task.container.image;
-    if !reference.is_empty() && !image::is_reference(reference) {
+    if !reference.is_empty() && !image_name::is_reference(reference) {
         return Err(rpc_error(
             Code::InvalidArgument,
             &format!("ContainerSpec: {reference:?} is not a valid repository/tag"),

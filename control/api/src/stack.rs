@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use hyper::body::Incoming;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use skep_model::api::stack::{StackCheck, UnrecordedVolume, UnrecordedVolumes};
 use skep_model::id::object_id;
 use skep_model::{
     Change, Command, CreateNetwork, CreateService, Labels, NetworkSpec, RemoveService, ServiceSpec,
@@ -25,37 +26,6 @@ use crate::volumes::all_nodes::NodeClient;
 use crate::{Api, labels};
 
 const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
-
-/// The body of `POST /skep/stack/check`: the changes of a deployment, in their order. The response is the
-/// list of errors. `N` is the body of a request that creates a network.
-#[derive(Deserialize, Serialize)]
-pub struct StackCheck<N> {
-    pub networks: Vec<N>,
-    /// The ids of the services to remove.
-    pub removed: Vec<String>,
-    /// The services to create or update. They refer to networks by name. Their secrets and configs need not
-    /// exist.
-    pub services: Vec<ServiceSpec>,
-}
-
-/// The response to `GET /skep/stack/volumes`. Lists the local volumes that the swarm has no record of, such
-/// as those of a Compose project.
-#[derive(Default, Deserialize, Serialize)]
-pub struct UnrecordedVolumes {
-    pub volumes: Vec<UnrecordedVolume>,
-    /// The names of the nodes that did not respond.
-    pub unreachable: Vec<String>,
-}
-
-#[derive(Deserialize, Serialize)]
-pub struct UnrecordedVolume {
-    pub name: String,
-    /// The name of the volume's node.
-    pub node: String,
-    pub labels: Labels,
-    /// Whether any container mounts the volume, including stopped containers.
-    pub is_in_use: bool,
-}
 
 /// The Engine's response to `GET /volumes`.
 #[derive(Default, Deserialize)]
@@ -101,7 +71,7 @@ pub async fn check(api: &Api, body: Incoming) -> ApiResult {
     for id in request.removed {
         record(
             format!("service {id}"),
-            apply(&mut state, Change::RemoveService(RemoveService { id: id.into() })),
+            apply(&mut state, Change::RemoveService(RemoveService { id })),
         );
     }
     for spec in request.services {

@@ -6,15 +6,14 @@
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::Deserialize;
-use skep_model::api::backup::{KeyRequest, KeyResponse};
+use skep_model::api::backup::{KeyRequest, KeyResponse, OwnKeyRequest};
 use skep_model::id::object_id;
 use skep_model::{Change, CreateSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec};
 use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::daemon::ApiError;
+use crate::daemon::{ApiError, page_not_found};
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
@@ -31,7 +30,7 @@ pub async fn handle(api: &Api, path: &[&str], body: Incoming) -> ApiResult {
         ["backup", "key"] => key(api, body).await,
         ["restore"] => restore(api, body).await,
         ["reconnect"] => ok(&api.daemon.reconnect(read_skep_json(body).await?).await?),
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 
@@ -75,16 +74,10 @@ async fn key(api: &Api, body: Incoming) -> ApiResult {
     ok(&KeyResponse { key, is_new: true })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ClientKeyBody {
-    key: String,
-}
-
 /// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that taking a
 /// backup does not have to create a key in the swarm.
 async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
-    let ClientKeyBody { key } = read_skep_json(body).await?;
+    let OwnKeyRequest { key } = read_skep_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 

@@ -9,19 +9,28 @@ pub mod containers;
 pub mod cron;
 pub mod dns;
 pub mod finding;
+pub mod gateway;
 pub mod images;
 pub mod ingress;
 pub mod metrics;
+pub mod moves;
 pub mod net;
 pub mod policy;
+pub mod progress;
 pub mod secrets;
+pub mod stack;
 pub mod status;
 pub mod tokens;
 pub mod ui;
 pub mod upgrade;
 pub mod volumes;
+pub mod watch;
 
 use serde::{Deserialize, Serialize};
+
+/// The response `{}`, for a request that has no result.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EmptyResponse {}
 
 /// A response that reports a failure in its body, with HTTP status 200.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,6 +84,8 @@ mod tests {
         assert_round_trip::<net::Tunnel>(json!({"up": false, "keys": [], "peers": []}));
         assert_round_trip::<net::Tunnel>(json!({"up": true, "error": null, "keys": [], "peers": []}));
         assert_round_trip::<net::Drops>(json!({"drops": []}));
+        assert_round_trip::<progress::Progress>(json!({"node_id": "n1"}));
+        assert_round_trip::<progress::Progress>(json!({"node_id": "n1", "index": 7, "applied": {}}));
         assert_round_trip::<status::EngineStatus>(json!({"error": "no response"}));
         assert_round_trip::<status::SwarmStatus>(json!({"state": "locked", "node_id": "n1"}));
         assert_round_trip::<volumes::ReplicationInfo>(json!({"trouble": "no other node"}));

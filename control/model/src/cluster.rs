@@ -107,22 +107,18 @@ impl ClusterSpec {
         let mut spec = self.clone();
         spec.orchestration.task_history_limit.get_or_insert(5);
         spec.raft.keep_old_snapshots.get_or_insert(0);
-        let fill = |value: &mut i64, default: i64| {
-            if *value == 0 {
-                *value = default;
-            }
-        };
-        fill(&mut spec.raft.election_tick, 10);
-        fill(&mut spec.raft.heartbeat_tick, 1);
-        fill(&mut spec.dispatcher.heartbeat_period, 5 * SECOND);
-        fill(&mut spec.ca.node_cert_expiry, 2160 * 3600 * SECOND);
-        let fill = |value: &mut u64, default: u64| {
-            if *value == 0 {
-                *value = default;
-            }
-        };
-        fill(&mut spec.raft.snapshot_interval, 10_000);
-        fill(&mut spec.raft.log_entries_for_slow_followers, 500);
+        default_if_zero(&mut spec.raft.election_tick, 10);
+        default_if_zero(&mut spec.raft.heartbeat_tick, 1);
+        default_if_zero(&mut spec.dispatcher.heartbeat_period, 5 * SECOND);
+        default_if_zero(&mut spec.ca.node_cert_expiry, 2160 * 3600 * SECOND);
+        default_if_zero(&mut spec.raft.snapshot_interval, 10_000);
+        default_if_zero(&mut spec.raft.log_entries_for_slow_followers, 500);
         spec
+    }
+}
+
+fn default_if_zero<T: Default + PartialEq>(value: &mut T, default: T) {
+    if is_empty(&*value) {
+        *value = default;
     }
 }

@@ -41,12 +41,11 @@ impl DesiredState {
     /// [`IndexMismatch`] when the changes belong to another set, or when no COMPLETE set came first.
     pub fn apply(&self, message: &AssignmentsMessage) -> Result<DesiredState, IndexMismatch> {
         let complete = message.kind == AssignmentsKind::Complete as i32;
-        let mismatch = IndexMismatch {
-            applies_to: message.applies_to,
-            have: self.index,
-        };
         if !complete && (!self.complete || message.applies_to != self.index) {
-            return Err(mismatch);
+            return Err(IndexMismatch {
+                applies_to: message.applies_to,
+                have: self.index,
+            });
         }
         let mut assignments = match complete {
             true if message.keeps_peers => self.assignments.cached_peers(),

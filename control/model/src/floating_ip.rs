@@ -72,12 +72,12 @@ pub struct RemoveFloatingIp {
 #[derive(Clone, PartialEq, Message)]
 pub struct RankFloatingIps {
     #[prost(message, repeated, tag = "1")]
-    pub ranks: Vec<IngressRank>,
+    pub ranks: Vec<FloatingIpRank>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::wire")]
-pub struct IngressRank {
+pub struct FloatingIpRank {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
     /// The floating IP's epoch when this entry was planned.

@@ -25,8 +25,8 @@ pub struct Flow {
     /// Whether the connection was refused because nothing listens on the port of `to`. If so, `packets`
     /// counts the rejections that `to` sent back.
     pub refused: bool,
-    /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped` is
-    /// empty, the rule is in audit mode.
+    /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped`
+    /// is empty, the rule is in audit mode.
     pub rule: String,
     /// Whether the packets open a TCP connection.
     pub opens: bool,

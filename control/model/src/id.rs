@@ -166,7 +166,7 @@ id_types! {
     AttachmentId,
     /// The id of a floating IP.
     FloatingIpId,
-    /// The id of a join token that `skep token create` made.
+    /// The id of a join token that was created with `skep swarm token`.
     JoinTokenId,
     /// The id of a volume's data. It stays the same when the data moves to another node.
     VolumeId,

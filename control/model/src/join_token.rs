@@ -1,5 +1,5 @@
 //! The stored role, expiry and remaining uses of a join token from `skep swarm token`. The two tokens of
-//! `docker swarm join-token` never expire, and are stored in `Cluster` (`object.rs`).
+//! `docker swarm join-token` never expire, and are stored in `Cluster` (`object/cluster.rs`).
 
 use prost::Message;
 

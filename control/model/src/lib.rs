@@ -1,6 +1,7 @@
 //! Types that are stored and sent, with one file for each subject. The options that users set are in
 //! `spec.rs` (services and nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). The rest of the
-//! managers' state is in `object.rs`.
+//! managers' state is in `object/`. `command/` has the changes to that state, and `assignment/` has what
+//! managers send to nodes.
 //!
 //! Field tags are part of the disk and wire formats. A new field gets a new tag, and no tag is reused. A spec
 //! that users write uses the same type for storage and for the API's JSON ([`json`]).

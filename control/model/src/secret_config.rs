@@ -1,6 +1,5 @@
-//! The stored form of secrets and configs, which together are called payloads. `secret_config/references.rs`
-//! defines how a service refers to them. `control/orchestrator/src/secret_config.rs` limits their names and
-//! sizes.
+//! The stored form of secrets and configs. `secret_config/references.rs` defines how a service refers to
+//! them. `control/orchestrator/src/secret_config.rs` limits their names and sizes.
 
 use std::fmt;
 

@@ -16,11 +16,11 @@ use crate::json::{AsString, Labels, StringEnum, is_empty};
 use crate::time::Nanos;
 use crate::update::UpdateConfig;
 
+mod generic_resource;
 mod mode;
-mod resource;
 
+pub use generic_resource::GenericResource;
 pub use mode::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
-pub use resource::GenericResource;
 
 /// The name and labels of a service, as stored in each of its tasks.
 #[derive(Clone, PartialEq, Message)]
@@ -92,6 +92,15 @@ pub struct TaskSpec {
     #[prost(string, tag = "8")]
     #[serde(default, skip_serializing_if = "is_empty")]
     pub runtime: String,
+}
+
+impl TaskSpec {
+    /// The placement constraints, such as `node.role==manager`.
+    pub fn constraints(&self) -> &[String] {
+        self.placement
+            .as_ref()
+            .map_or(&[], |placement| &placement.constraints)
+    }
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]

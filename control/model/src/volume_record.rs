@@ -106,7 +106,7 @@ impl VolumeRecord {
     }
 }
 
-/// Where a volume's data comes from. This tells a node what to do if the data on its disk lacks the expected
+/// Where a volume's data comes from. It decides what a node does if the data on its disk lacks the expected
 /// marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]

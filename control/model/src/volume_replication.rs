@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::NodeId;
 use crate::id::{LeaseId, ReplicationId};
 use crate::time::{Nanos, Timestamp};
-use crate::volume_move::{MovePeer, VolumeMove};
+use crate::volume_move::{MovePeer, RecoveryPoint, VolumeMove};
 
 /// The replication of a group of volumes to one standby node. The volumes are always captured at the same
 /// point in time.
@@ -60,7 +60,20 @@ pub struct VolumeReplication {
 impl VolumeReplication {
     /// Whether the standby node has a recovery point.
     pub fn is_complete(&self) -> bool {
-        self.standby.at != 0
+        self.standby.times.is_some()
+    }
+
+    /// The time of the standby node's newest recovery point, if it has one.
+    pub fn newest_at(&self) -> Option<Timestamp> {
+        self.standby.times.map(|times| times.newest_at)
+    }
+
+    /// The standby node's newest recovery point, if it has one.
+    pub fn newest_recovery_point(&self) -> Option<RecoveryPoint> {
+        Some(RecoveryPoint {
+            replication_id: self.id.clone(),
+            at: self.newest_at()?,
+        })
     }
 
     /// Whether `node_id` is the source of this replication, and the replication includes one of `volumes`.
@@ -69,8 +82,19 @@ impl VolumeReplication {
     }
 }
 
-/// The last status that the source or the standby reported. Recovery points use the source's clock. The
-/// source reports only `error` and `is_relayed`.
+/// The times of a standby copy's recovery points, by the source's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct RecoveryTimes {
+    #[prost(int64, tag = "1")]
+    pub newest_at: Timestamp,
+    /// The earliest recovery point whose data is identical to that of the newest one.
+    #[prost(int64, tag = "2")]
+    pub changed_at: Timestamp,
+    #[prost(int64, tag = "3")]
+    pub oldest_at: Timestamp,
+}
+
+/// The last status that the source or the standby reported. The source reports only `error` and `is_relayed`.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationStatus {
@@ -83,14 +107,9 @@ pub struct ReplicationStatus {
     /// The TCP port on which the standby node listens; 0 if it can only be reached through a manager.
     #[prost(uint32, optional, tag = "3")]
     pub port: Option<u32>,
-    /// The newest recovery point; 0 until the first copy is complete.
-    #[prost(int64, tag = "4")]
-    pub at: Timestamp,
-    /// The earliest recovery point whose data is identical to that of the newest one.
-    #[prost(int64, tag = "5")]
-    pub changed_at: Timestamp,
-    #[prost(int64, tag = "6")]
-    pub oldest_at: Timestamp,
+    /// `None` until the first copy is complete.
+    #[prost(message, optional, tag = "10")]
+    pub times: Option<RecoveryTimes>,
     /// How long the tasks were frozen for the last snapshot, in milliseconds.
     #[prost(uint32, tag = "7")]
     pub pause_ms: u32,

@@ -7,7 +7,7 @@ use skep_model::*;
 use crate::state::ClusterState;
 
 /// A node that never opened a session is removed this long after it was marked down.
-pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * 1_000_000_000;
+pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * SECOND;
 
 /// Returns the ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait
 /// for their host (`unmigrated_nodes.rs`).

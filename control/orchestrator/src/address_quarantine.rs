@@ -10,10 +10,10 @@ use crate::shared_map::{self, Prefix, SharedMap};
 
 /// How long a freed address is quarantined. In this time it is reused only as a last resort, because old
 /// flows, DNS caches and lagging nodes may still refer to it.
-pub const QUARANTINE_PERIOD: Nanos = 120_000_000_000;
+pub const QUARANTINE_PERIOD: Nanos = 120 * SECOND;
 /// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits
 /// equally long before it gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
-pub const LOST_QUARANTINE_PERIOD: Nanos = 24 * 3600 * 1_000_000_000;
+pub const LOST_QUARANTINE_PERIOD: Nanos = 24 * 3600 * SECOND;
 
 /// The restrictions on reusing a freed address.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ mod cron;
 mod deny_list;
 mod feature_level;
 mod floating_ip;
-mod import;
+mod import_service;
 mod join_token;
 pub(super) mod network;
 mod node;
@@ -92,7 +92,7 @@ impl ClusterState {
             Change::ReportNode(c) => node::report(self, at, c),
             Change::RemoveNode(c) => node::remove(self, at, c),
             Change::CreateService(c) => service::create(self, at, c),
-            Change::ImportService(c) => import::service(self, at, c),
+            Change::ImportService(c) => import_service::create(self, at, c),
             Change::UpdateService(c) => service::update(self, at, c),
             Change::RemoveService(c) => service::remove(self, at, c),
             Change::CreateNetwork(c) => network::create(self, at, c),
@@ -121,9 +121,9 @@ impl ClusterState {
             Change::CancelMove(c) => volume_moves::cancel(self, at, c),
             Change::ReportMove(c) => volume_moves::report(self, at, c),
             Change::ReportVolumes(c) => volume_records::reports::report(self, at, c),
-            Change::ChooseVolume(c) => volume_records::operator::choose(self, at, c),
-            Change::ImportVolumes(c) => volume_records::operator::import(self, at, c),
-            Change::ForgetVolume(c) => volume_records::operator::forget(self, c),
+            Change::ChooseVolume(c) => volume_records::user_commands::choose(self, at, c),
+            Change::ImportVolumes(c) => volume_records::user_commands::import(self, at, c),
+            Change::ForgetVolume(c) => volume_records::user_commands::forget(self, c),
             Change::SetBackupRepository(c) => volume_backups::set_repository(self, at, c),
             Change::SetBackupPassword(c) => volume_backups::set_password(self, c),
             Change::StartVolumeJob(c) => volume_backups::start(self, at, c),

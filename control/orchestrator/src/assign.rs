@@ -1,14 +1,14 @@
 //! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes,
-//! and all published ports. `control/model/src/assignment.rs` defines the messages. `in_tables` in `state.rs`
+//! and all published ports. `control/model/src/assignment/` defines the messages. `in_tables` in `state.rs`
 //! decides when a task receives connections.
 //!
 //! Nodes receive nothing else from the state.
 //!
 //! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves
-//! thousands of nodes, so it uses a [`cache::Catalog`], which must produce the same result. Add new kinds
+//! thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds
 //! of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
 
-pub mod cache;
+pub mod catalog;
 mod dns_names;
 mod invalidation;
 mod peers;
@@ -20,13 +20,13 @@ use skep_model::*;
 
 use super::state::*;
 use crate::network::allow_list::AllowLists;
+use crate::network::dynamic_ports::fill_dynamic;
 use crate::network::encryption::{self, EncryptionPeers};
-use crate::network::port_limit::fill_dynamic;
 use crate::network::{affinity, container_routers, deny_list, dns_zones, ingress_ipv6, policy};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
-use crate::{authorization, floating_ip, gateway, metrics, root_ca, secret_config, update_settings};
+use crate::{authorization, floating_ip, gateway, metrics_settings, root_ca, secret_config, update_settings};
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
 /// once every reachable node has applied its assignments up to the Raft index `withdrawn_at`.
@@ -63,16 +63,16 @@ pub fn assign(state: &ClusterState, node_id: &NodeId, released: &BTreeSet<TaskId
     let encryption_peers = EncryptionPeers::new(state, &hosted);
     for peer in state.nodes.values() {
         let include_keys = peer.id != node_id && encryption_peers.contains(&peer.id);
-        assignments.put(with_keys(&self::peer_assignment(peer), include_keys));
+        assignments.put(with_keys(&peer_assignment(peer), include_keys));
     }
     for network in hosted.values() {
         assignments.put(network_assignment(state, network));
     }
     let is_hosted = |network_id: &NetworkId| hosted.contains_key(network_id);
     for service in state.services.values() {
-        published_assignment(state, service)
-            .into_iter()
-            .for_each(|assignment| assignments.put(assignment));
+        if let Some(assignment) = published_assignment(state, service) {
+            assignments.put(assignment);
+        }
         let visible =
             service_assignments(state, service).filter(|assignment| is_hosted(&assignment.network_id));
         visible.for_each(|assignment| assignments.put(assignment));
@@ -87,12 +87,12 @@ pub fn assign(state: &ClusterState, node_id: &NodeId, released: &BTreeSet<TaskId
         .filter(|assignment| is_hosted(&assignment.network_id));
     visible.for_each(|assignment| assignments.put(assignment));
     for task in state.tasks.by(By::Node, node_id) {
-        self::task_assignment(state, task, released)
-            .into_iter()
-            .for_each(|assignment| assignments.put(assignment));
-        ended_task_assignment(task)
-            .into_iter()
-            .for_each(|assignment| assignments.put(assignment));
+        if let Some(assignment) = task_assignment(state, task, released) {
+            assignments.put(assignment);
+        }
+        if let Some(assignment) = ended_task_assignment(task) {
+            assignments.put(assignment);
+        }
     }
     for shard in state.deny_list.values() {
         assignments.put(DenyShard::clone(shard));
@@ -120,9 +120,9 @@ fn common_assignments(state: &ClusterState) -> Assignments {
             assignments.put(TrustedProxyAssignment { network });
         }
     }
-    floating_ips(state)
-        .into_iter()
-        .for_each(|assignment| assignments.put(assignment));
+    for assignment in floating_ips(state) {
+        assignments.put(assignment);
+    }
     assignments
 }
 
@@ -135,9 +135,9 @@ fn volume_assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
         replication::assignments::assignments(state, node_id),
         records::assignments::assignments(state, node_id),
     ]);
-    moves::assignments(state, node_id)
-        .into_iter()
-        .for_each(|assignment| assignments.put(assignment));
+    for assignment in moves::assignments(state, node_id) {
+        assignments.put(assignment);
+    }
     assignments
 }
 
@@ -160,7 +160,7 @@ fn dependencies(state: &ClusterState, node_id: &NodeId) -> Assignments {
 }
 
 fn runs_gateway(task: &Task) -> bool {
-    is_live(task) && task.spec.container.image == gateway::IMAGE
+    is_live(task) && gateway::is_gateway_task(task)
 }
 
 fn live_tasks<'a>(state: &'a ClusterState, node_id: &NodeId) -> impl Iterator<Item = &'a Task> + use<'a> {
@@ -204,7 +204,7 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
             .as_ref()
             .map_or_else(Vec::new, |change| change.secondary.clone()),
         level: state.level(),
-        metrics: metrics::settings(&cluster.spec.labels),
+        metrics: metrics_settings::settings(&cluster.spec.labels),
         allow_public: encryption::allows_public(state),
         ..SwarmAssignment::default()
     }

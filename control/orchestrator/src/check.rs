@@ -1,17 +1,19 @@
-//! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services,
-//! `secret_config.rs` checks secrets and configs, and `check/` checks networks and floating IPs.
-//! `size_limits.rs` refuses objects that are too large.
+//! Refuses invalid requests before they are written to the Raft log. `check/` checks services, networks and
+//! floating IPs, and `secret_config.rs` checks secrets and configs. `size_limits.rs` refuses objects that are
+//! too large.
 //!
 //! These checks need no state. They never run in `apply`, because a later version may have stricter checks. A
 //! manager with that version must still apply an old log exactly as the other managers did.
 
+mod container;
 mod floating_ip;
 mod network;
+pub mod service;
 
 use skep_model::*;
 
 use crate::errors::invalid;
-use crate::{labels, secret_config, size_limits, validate};
+use crate::{labels, secret_config, size_limits};
 
 /// Validates a change before it is written to the Raft log.
 ///
@@ -51,6 +53,6 @@ fn validate_cluster(spec: &ClusterSpec) -> Result<(), Rejection> {
 }
 
 fn validate_service(spec: &ServiceSpec) -> Result<(), Rejection> {
-    validate::service(spec)?;
+    service::validate_spec(spec)?;
     size_limits::check_service(spec)
 }

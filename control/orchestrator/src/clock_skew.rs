@@ -3,6 +3,8 @@
 
 use skep_model::{Nanos, SECOND, Timestamp};
 
+use crate::duration::format_minutes;
+
 /// A node uses its own clock if that clock differs from the expected time by at most this much.
 const TOLERANCE: Nanos = 5 * SECOND;
 /// The smallest clock difference that is reported, in seconds.
@@ -58,12 +60,7 @@ pub fn skew_update(recorded: i64, measured: i64) -> Option<i64> {
 
 /// Formats a clock difference to follow the words "its clock is". Returns `None` if the difference is 0.
 pub fn format_skew(ahead_s: i64) -> Option<String> {
-    let minutes = (ahead_s.unsigned_abs() + 30) / 60;
-    let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
-        (0, 0, minutes) => format!("{minutes} min"),
-        (0, hours, minutes) => format!("{hours} h {minutes} min"),
-        (days, hours, _) => format!("{days} d {hours} h"),
-    };
+    let amount = format_minutes((ahead_s.unsigned_abs() + 30) / 60);
     let side = if ahead_s > 0 { "ahead of" } else { "behind" };
     (ahead_s != 0).then(|| format!("{amount} {side} most others: set it"))
 }

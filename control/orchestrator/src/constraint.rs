@@ -18,14 +18,13 @@ pub struct Constraint {
 
 /// Parses one constraint. Errors have the same text as in Swarm.
 pub fn parse(text: &str) -> Result<Constraint, String> {
-    let (operator, equal) = if text.contains("==") {
-        ("==", true)
-    } else if text.contains("!=") {
-        ("!=", false)
+    let (key, equal, value) = if let Some((key, value)) = text.split_once("==") {
+        (key, true, value)
+    } else if let Some((key, value)) = text.split_once("!=") {
+        (key, false, value)
     } else {
         return Err("constraint expected one operator from ==, !=".to_string());
     };
-    let (key, value) = text.split_once(operator).unwrap_or((text, ""));
     let key = key.trim();
     let value = value.trim();
     if !is_key(key) {
@@ -88,6 +87,11 @@ pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|c| c.is_met(node))
 }
 
+/// Whether the node meets the placement constraints of a task spec.
+pub fn allows_node(spec: &TaskSpec, node: &Node) -> bool {
+    first_unmet(spec.constraints(), node).is_none()
+}
+
 /// Returns the first constraint that the node does not meet, and the value that the node has for that
 /// constraint's key.
 pub fn first_unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
@@ -147,7 +151,7 @@ pub fn node_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
         "node.id" => Some(&node.id),
         "node.hostname" => Some(description.map_or("", |d| &d.hostname)),
         "node.ip" => Some(&node.address),
-        "node.role" => Some(role_name(node.spec.role())),
+        "node.role" => Some(node.spec.role().as_str()),
         "node.platform.os" => Some(platform.map_or("", |p| &p.os)),
         "node.platform.arch" => Some(platform.map_or("", |p| &p.architecture)),
         _ => label_value(key, node),
@@ -184,13 +188,6 @@ pub fn normalize_arch(arch: &str) -> &str {
 pub fn has_architecture(node: &Node, architecture: &str) -> bool {
     let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
     platform.is_some_and(|platform| normalize_arch(&platform.architecture) == architecture)
-}
-
-fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Worker => "worker",
-        Role::Manager => "manager",
-    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub const SWARM_CRONJOB_LABEL: &str = "skep.cron.swarm-cronjob";
 
 /// The default max delay between the scheduled time and the start of a run. Without a limit, an outage at
 /// night could make a nightly job run at noon.
-const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
+const DEFAULT_DEADLINE: Nanos = 3600 * SECOND;
 const DEFAULT_HISTORY: u32 = 20;
 
 #[derive(Clone, Debug)]

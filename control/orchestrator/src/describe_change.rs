@@ -6,10 +6,6 @@ use skep_model::*;
 /// Describes a change that a user requested. Returns `None` for the swarm's internal changes, such as plans
 /// and reports.
 pub fn describe(change: &Change) -> Option<String> {
-    let kind_name = |kind: i32| match SecretOrConfigKind::try_from(kind) {
-        Ok(SecretOrConfigKind::Secret) => "secret",
-        Ok(SecretOrConfigKind::Config) | Err(_) => "config",
-    };
     let text = match change {
         Change::ImportService(c) => format!("import service {}", c.service.spec.name),
         Change::CreateService(c) => format!("create service {}", c.spec.name),
@@ -18,10 +14,10 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::CreateNetwork(c) => format!("create network {}", c.spec.name),
         Change::RemoveNetwork(c) => format!("remove network {}", c.id),
         Change::IsolateNetwork(c) => format!("change the isolation of network {}", c.id),
-        Change::CreateSecretOrConfig(c) => format!("create {} {}", kind_name(c.kind), c.spec.name),
-        Change::UpdateSecretOrConfig(c) => format!("update {} {}", kind_name(c.kind), c.id),
-        Change::UpdateContent(c) => format!("update {} {}", kind_name(c.kind), c.id),
-        Change::RemoveSecretOrConfig(c) => format!("remove {} {}", kind_name(c.kind), c.id),
+        Change::CreateSecretOrConfig(c) => format!("create {} {}", c.kind().as_str(), c.spec.name),
+        Change::UpdateSecretOrConfig(c) => format!("update {} {}", c.kind().as_str(), c.id),
+        Change::UpdateContent(c) => format!("update {} {}", c.kind().as_str(), c.id),
+        Change::RemoveSecretOrConfig(c) => format!("remove {} {}", c.kind().as_str(), c.id),
         Change::UpdateNode(c) => format!("update node {}", c.id),
         Change::RemoveNode(c) => format!("remove node {}", c.id),
         Change::UpdateCluster(_) => "update the swarm".to_string(),

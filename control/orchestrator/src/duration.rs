@@ -9,3 +9,12 @@ pub fn format_age(seconds: i64) -> String {
         seconds => format!("{} days", seconds / 86_400),
     }
 }
+
+/// Formats a number of minutes in at most two units, such as `3 h 5 min`.
+pub(crate) fn format_minutes(minutes: u64) -> String {
+    match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
+        (0, 0, minutes) => format!("{minutes} min"),
+        (0, hours, minutes) => format!("{hours} h {minutes} min"),
+        (days, hours, _) => format!("{days} d {hours} h"),
+    }
+}

@@ -43,9 +43,9 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     }
     let mut latest_tasks: BTreeMap<SlotKey, &Task> = BTreeMap::new();
     for task in service_tasks.tasks {
-        let age = |task: &Task| (should_run(task), task.meta.created_at);
+        let rank = |task: &Task| (should_run(task), task.meta.created_at);
         let other = latest_tasks.entry(slot_key_of(task)).or_insert(task);
-        if age(task) > age(other) {
+        if rank(task) > rank(other) {
             *other = task;
         }
     }
@@ -100,13 +100,11 @@ fn excluded_nodes(
         service.spec.mode,
         Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
     );
-    let texts = service.spec.task.placement.as_ref();
-    let texts = texts.map_or(&[][..], |placement| &placement.constraints);
     let nodes = state.nodes.values().filter(|node| is_global && !node.has_left);
     let nodes = nodes.filter(|node| !latest_tasks.contains_key(&SlotKey::Node(&node.id)));
     let nodes: Vec<NodeExplanation> = nodes
         .filter_map(|node| {
-            let (text, _) = constraint::first_unmet(texts, node)?;
+            let (text, _) = constraint::first_unmet(service.spec.task.constraints(), node)?;
             Some(NodeExplanation {
                 node: node_name(node).to_string(),
                 reasons: vec![Reason {
@@ -259,7 +257,7 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Strin
             || mentions("pull access denied") =>
         {
             (
-                " (no node could fetch the image: its name is wrong, or the registry wants a login)",
+                " (no node could fetch the image: its name is wrong, or the registry requires a login)",
                 update("--with-registry-auth --image IMAGE"),
             )
         }
@@ -269,7 +267,7 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Strin
         ),
         _ if mentions("unhealthy") => (" (its health check failed)", String::new()),
         Some(137) => (
-            " (it was killed, mostly because it needed more memory than its limit)",
+            " (it was killed, usually because it needed more memory than its limit)",
             update("--limit-memory MORE"),
         ),
         Some(126 | 127) => (

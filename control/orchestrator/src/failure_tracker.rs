@@ -11,7 +11,7 @@ use skep_model::*;
 use crate::state::{ClusterState, Records};
 
 /// The scheduler remembers a task's failure for this long.
-const FAILURE_WINDOW: Nanos = 5 * 60 * 1_000_000_000;
+const FAILURE_WINDOW: Nanos = 5 * 60 * SECOND;
 /// The scheduler avoids a node after this many tasks of one service have failed there.
 const FAILURE_THRESHOLD: usize = 5;
 

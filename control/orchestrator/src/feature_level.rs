@@ -22,7 +22,7 @@ pub const TEST_ONLY: u32 = LATEST + 1;
 /// A network name that only the level [`TEST_ONLY`] allows. This is that level's only feature.
 pub const TEST_ONLY_NETWORK: &str = "skep-test-only-feature";
 /// The level rises automatically once all nodes have supported the next level for this long.
-pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * 1_000_000_000;
+pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * SECOND;
 
 /// Returns the feature level that a change needs: the level that introduced the command or its fields. The
 /// match has no wildcard, so that each new command must name its level.

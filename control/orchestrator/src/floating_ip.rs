@@ -70,7 +70,7 @@ pub struct ServiceIndex<'a> {
     shared: Vec<&'a Service>,
     /// Maps the id of each service in mode `local` to the nodes where a task of that service accepts new
     /// connections.
-    nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    nodes: BTreeMap<&'a ServiceId, BTreeSet<&'a NodeId>>,
 }
 
 impl<'a> ServiceIndex<'a> {
@@ -87,7 +87,7 @@ impl<'a> ServiceIndex<'a> {
                 None => {}
             }
             if is_local(service) {
-                let nodes = serving(state, &service.id).map(|task| task.node_id.as_str());
+                let nodes = serving(state, &service.id).map(|task| &task.node_id);
                 index.nodes.insert(&service.id, nodes.collect());
             }
         }
@@ -126,8 +126,8 @@ impl<'a> ServiceIndex<'a> {
     }
 
     fn runs(&self, node: &Node, service: &Service) -> bool {
-        let nodes = self.nodes.get(service.id.as_str());
-        nodes.is_some_and(|nodes| nodes.contains(node.id.as_str()))
+        let nodes = self.nodes.get(&service.id);
+        nodes.is_some_and(|nodes| nodes.contains(&node.id))
     }
 
     /// Whether all services that are published on the address are in mode `local`.
@@ -183,11 +183,10 @@ pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &F
 /// Explains why the node may not be first in the address's failover order. Returns `None` if the node is
 /// eligible.
 pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -> Option<String> {
-    let index = ServiceIndex::new(state);
-    let reason = ineligible_reason(address, node);
-    if reason.is_some() {
-        return reason;
+    if let Some(reason) = ineligible_reason(address, node) {
+        return Some(reason);
     }
+    let index = ServiceIndex::new(state);
     let preferred = candidates(state, &index, address).preferred;
     if preferred.iter().any(|n| n.id == node.id) {
         return None;
@@ -205,11 +204,7 @@ pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -
 
 fn ineligible_reason(address: &FloatingIp, node: &Node) -> Option<String> {
     if node.state() != NodeState::Ready {
-        let state = match node.state() {
-            NodeState::Down => "down",
-            NodeState::Disconnected => "disconnected",
-            NodeState::Unknown | NodeState::Ready => "unknown",
-        };
+        let state = node.state().as_str();
         return Some(format!("it is not ready (its state is {state})"));
     }
     exclusion_reason(address, node)
@@ -218,14 +213,10 @@ fn ineligible_reason(address: &FloatingIp, node: &Node) -> Option<String> {
 /// Explains why the node is ruled out by its availability or by the address's constraints. Does not check
 /// whether the node is ready.
 fn exclusion_reason(address: &FloatingIp, node: &Node) -> Option<String> {
-    match node.spec.availability() {
-        Availability::Active => {}
-        Availability::Pause => return Some("its availability is pause".to_string()),
-        Availability::Drain => return Some("its availability is drain".to_string()),
+    let availability = node.spec.availability();
+    if availability != Availability::Active {
+        return Some(format!("its availability is {}", availability.as_str()));
     }
-    let unmet = address.spec.constraints.iter().find(|text| {
-        let constraint = constraint::parse(text);
-        !constraint.is_ok_and(|c| constraint::all_met(&[c], node))
-    });
-    unmet.map(|text| format!("it does not meet the address's constraint {text}"))
+    let (text, _) = constraint::first_unmet(&address.spec.constraints, node)?;
+    Some(format!("it does not meet the address's constraint {text}"))
 }

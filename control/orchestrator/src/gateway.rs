@@ -10,7 +10,7 @@ mod host_network;
 pub(super) mod name_bindings;
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use skep_model::*;
 
@@ -282,7 +282,7 @@ pub fn forbidden_secret<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Op
 }
 
 /// Selects the labels that the gateway reads, ignoring the case of their keys.
-fn gateway_labels(labels: &BTreeMap<String, String>) -> Labels {
+fn gateway_labels(labels: &Labels) -> Labels {
     let is_read = |key: &str| {
         LABEL_PREFIXES
             .iter()

@@ -1,5 +1,5 @@
 //! Tracks which generic resources, such as GPUs (`--generic-resource`), are still free on each node. Chooses
-//! the resources for a task. `control/model/src/spec/resource.rs` defines their JSON form.
+//! the resources for a task. `control/model/src/spec/generic_resource.rs` defines their JSON form.
 //!
 //! In Swarm: swarmkit api/genericresource.
 

@@ -2,7 +2,7 @@
 //! `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always
 //! agree.
 //!
-//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and
+//! To add a rule, write a function in this file (for volumes: in a submodule), call it in [`find`], and
 //! explain its name in `docs/reference/troubleshooting.md`.
 
 mod replication;
@@ -23,37 +23,10 @@ use crate::volume::replication::failover::recovery_advice;
 use crate::volume_data::local_volumes::record;
 use crate::{feature_level, labels};
 
-const RULES: &[Rule] = &[
-    Rule::Service(lacks_tasks),
-    Rule::Service(update_failed),
-    Rule::Service(run_failed),
-    Rule::Many(|state, _| labels_have_no_effect(state)),
-    Rule::Routes(routes_are_broken),
-    Rule::Node(|node, _| node_is_down(node)),
-    Rule::Node(node_reports_problem),
-    Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
-    Rule::Certificate(certificate_expires),
-    Rule::Volumes(backup_is_missing),
-    Rule::Many(volumes::find),
-    Rule::Many(replication::find),
-    Rule::Swarm(|state, _| password_is_unconfirmed(state)),
-    Rule::Swarm(|state, _| prune_failed(state)),
-    Rule::Swarm(managers_are_unreachable),
-    Rule::Swarm(level_raise_is_near),
-];
+type ServiceRule = fn(&ClusterState, &ServiceTasks) -> Option<HealthIssue>;
 
-/// A rule. The variant says which kind of object the rule checks.
-enum Rule {
-    Service(fn(&ClusterState, &ServiceTasks) -> Option<HealthIssue>),
-    Node(fn(&Node, &Observations) -> Option<HealthIssue>),
-    Certificate(fn(&str, &Certificate, &Observations) -> Option<HealthIssue>),
-    Routes(fn(&str, &[String]) -> Option<HealthIssue>),
-    Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Observations) -> Option<HealthIssue>),
-    /// A rule that checks many objects. It takes the current time in nanoseconds, and returns each finding
-    /// with the object that it concerns.
-    Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
-    Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
-}
+/// The rules that check one service. Both [`find`] and [`find_for_service`] apply them.
+const SERVICE_RULES: [ServiceRule; 3] = [lacks_tasks, update_failed, run_failed];
 
 /// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and
 /// [`DISK_MIN_FREE_BYTES`].
@@ -127,55 +100,51 @@ impl HealthIssue {
     }
 }
 
+/// Applies all rules.
 pub fn find(state: &ClusterState, observations: &Observations) -> Vec<HealthIssue> {
-    let services = services(state);
     let mut found = Vec::new();
-    for rule in RULES {
-        match rule {
-            Rule::Service(rule) => found.extend(
-                services
-                    .iter()
-                    .filter_map(|service_tasks| rule(state, service_tasks)),
-            ),
-            Rule::Node(rule) => found.extend(members(state).filter_map(|node| rule(node, observations))),
-            Rule::Certificate(rule) => {
-                let certificates = observations.certificates.iter();
-                found.extend(
-                    certificates
-                        .filter_map(|(names, service_tasks)| rule(names, service_tasks, observations)),
-                );
-            }
-            Rule::Routes(rule) => {
-                let services = observations.route_errors.iter();
-                found.extend(services.filter_map(|(name, errors)| rule(name, errors)));
-            }
-            Rule::Volumes(rule) => {
-                for node in members(state).filter(|_| state.backup_repository.is_some()) {
-                    let groups = Policy::for_node(state, &node.id).groups;
-                    found.extend(
-                        groups
-                            .iter()
-                            .filter_map(|group| rule(state, node, group, observations)),
-                    );
-                }
-            }
-            Rule::Many(rule) => {
-                let findings = rule(state, observations.now.saturating_mul(SECOND)).into_iter();
-                found.extend(findings.map(|(object, finding)| HealthIssue::new(&object, finding)));
-            }
-            Rule::Swarm(rule) => found.extend(rule(state, observations)),
+    let services = services(state);
+    for rule in SERVICE_RULES {
+        found.extend(services.iter().filter_map(|service| rule(state, service)));
+    }
+    found.extend(labels_have_no_effect(state));
+    for (service, errors) in &observations.route_errors {
+        found.extend(routes_are_broken(service, errors));
+    }
+    found.extend(members(state).filter_map(node_is_down));
+    found.extend(members(state).filter_map(node_reports_problem));
+    for node in members(state) {
+        let disks = observations.disks.get(&node.id);
+        found.extend(disks.and_then(|disks| disk_is_full(&node.id, node_name(node), disks)));
+    }
+    for (names, certificate) in &observations.certificates {
+        found.extend(certificate_expires(names, certificate, observations));
+    }
+    for node in members(state).filter(|_| state.backup_repository.is_some()) {
+        for group in Policy::for_node(state, &node.id).groups {
+            found.extend(backup_is_missing(state, node, &group, observations));
         }
     }
+    let now = observations.now.saturating_mul(SECOND);
+    for (object, finding) in volumes::find(state, now)
+        .into_iter()
+        .chain(replication::find(state, now))
+    {
+        found.push(HealthIssue::new(&object, finding));
+    }
+    found.extend(password_is_unconfirmed(state));
+    found.extend(prune_failed(state));
+    found.extend(managers_are_unreachable(state, observations));
+    found.extend(level_raise_is_near(state, observations));
     found
 }
 
 /// Applies all service rules to one service.
 pub fn find_for_service(state: &ClusterState, service_tasks: &ServiceTasks) -> Vec<HealthIssue> {
-    let found = RULES.iter().filter_map(|rule| match rule {
-        Rule::Service(rule) => rule(state, service_tasks),
-        _ => None,
-    });
-    found.collect()
+    SERVICE_RULES
+        .iter()
+        .filter_map(|rule| rule(state, service_tasks))
+        .collect()
 }
 
 fn lacks_tasks(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<HealthIssue> {
@@ -280,13 +249,13 @@ fn run_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Heal
     Some(HealthIssue::new(name, Finding::warning("cron", text, remedy)))
 }
 
-fn labels_have_no_effect(state: &ClusterState) -> Vec<(String, Finding)> {
+fn labels_have_no_effect(state: &ClusterState) -> Vec<HealthIssue> {
     let findings = labels::stored_warnings(state)
         .into_iter()
         .map(|(object, warning)| {
             let finding =
                 Finding::warning("label", format!("{object}: {warning}"), "fix or remove the label");
-            (object, finding)
+            HealthIssue::new(&object, finding)
         });
     findings.collect()
 }
@@ -319,7 +288,7 @@ fn node_is_down(node: &Node) -> Option<HealthIssue> {
 }
 
 /// Reports a problem that the node itself has found.
-fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
+fn node_reports_problem(node: &Node) -> Option<HealthIssue> {
     let name = node_name(node);
     let text = format!("node {name} reports: {}", node.message);
     let finding = Finding::warning("node", text, format!("run skep doctor on {name}"));
@@ -457,7 +426,7 @@ fn managers_are_unreachable(state: &ClusterState, observations: &Observations) -
 /// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous
 /// version.
 fn level_raise_is_near(state: &ClusterState, observations: &Observations) -> Option<HealthIssue> {
-    let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - observations.now;
+    let left = feature_level::auto_raise_at(state)? / SECOND - observations.now;
     let from = state.level();
     let to = feature_level::common_level(state);
     let hours = left.max(0) / 3600;

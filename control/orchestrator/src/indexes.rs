@@ -34,7 +34,11 @@ impl Indexed for Task {
         keys.extend(is_running.then(|| key(By::RunsFor, &self.service_id)));
         keys.extend(is_live(self).then(|| key(By::LiveOn, &self.node_id)));
         if !has_ended(self) {
-            keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
+            keys.extend(
+                self.networks
+                    .iter()
+                    .map(|network| key(By::Network, &network.network_id)),
+            );
             keys.extend(
                 secret_config::references(&self.spec.container)
                     .map(|(_, used)| key(By::SecretOrConfig, &used.id)),
@@ -55,7 +59,7 @@ impl Indexed for Service {
         keys.extend(
             networks_of(&self.spec)
                 .iter()
-                .map(|on| key(By::Network, &on.target)),
+                .map(|network| key(By::Network, &network.target)),
         );
         keys.extend(self.vips.iter().map(|vip| key(By::Network, &vip.network_id)));
         keys.extend(mark(By::Gateway, gateway::is_gateway(&self.spec)));

@@ -49,6 +49,13 @@ impl Family {
             IpAddr::V6(_) => Family::V6,
         }
     }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Family::V4 => "IPv4",
+            Family::V6 => "IPv6",
+        }
+    }
 }
 
 /// The network's subnets of one address family.
@@ -104,11 +111,11 @@ pub fn floating_ips(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
 
 /// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the
 /// node off from its peers.
-pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
+pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &NodeId)> {
     state
         .nodes
         .values()
-        .flat_map(|node| addresses_of(node).map(|address| (address, node.id.as_str())))
+        .flat_map(|node| addresses_of(node).map(|address| (address, &node.id)))
 }
 
 /// Returns the address ranges that a new subnet must avoid.
@@ -195,15 +202,14 @@ pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid: Vec<IpNet> = ranges_to_avoid(state).local.keys().copied().collect();
     avoid.extend(node_addresses(state).map(|(address, _)| IpNet::from(address)));
     // A route that covers the whole pool cannot be avoided.
-    avoid.retain(|net| net.prefix_len() > 8);
-    let candidates = (0..=255).rev().map(|octet| format!("10.{octet}.0.0/16"));
-    let free = |text: &String| {
+    avoid.retain(is_narrow_route);
+    let mut candidates = (0..=255).rev().map(|octet| format!("10.{octet}.0.0/16"));
+    let is_free = |text: &String| {
         let subnet = text.parse::<IpNet>();
         subnet.is_ok_and(|subnet| !avoid.iter().any(|other| overlap(&subnet, other)))
     };
     candidates
-        .into_iter()
-        .find(free)
+        .find(is_free)
         .unwrap_or_else(|| DEFAULT_INGRESS_SUBNET.to_string())
 }
 
@@ -262,14 +268,16 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
 pub fn used_ports(state: &ClusterState, publisher: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(publisher);
     let others = state.services.values().filter(|s| s.id != publisher.id);
-    let taken = |service: &'_ Service| {
-        let same = scope_of(service) == scope;
-        let taken =
-            move |p: &&PortConfig| p.published_port != 0 && (same || p.publish_mode() == PublishMode::Host);
-        let ports = service.ports.iter().filter(taken);
-        ports.map(|p| (p.protocol, p.published_port)).collect::<Vec<_>>()
-    };
-    others.flat_map(|s| taken(s)).collect()
+    let mut used = BTreeSet::new();
+    for service in others {
+        let has_same_scope = scope_of(service) == scope;
+        for port in service.ports.iter().filter(|port| port.published_port != 0) {
+            if has_same_scope || port.publish_mode() == PublishMode::Host {
+                used.insert((port.protocol, port.published_port));
+            }
+        }
+    }
+    used
 }
 
 /// Finds a dynamic port that is not in `used`, and adds it to `used`.

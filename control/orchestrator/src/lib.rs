@@ -2,15 +2,14 @@
 //! sockets or async tasks.
 //!
 //! A change passes through these modules in order:
-//! 1. [`check`] and [`validate`] reject a command that is invalid in any state. [`labels`] lists all `skep.*`
-//!    labels.
+//! 1. [`check`] rejects a command that is invalid in any state. [`labels`] lists all `skep.*` labels.
 //! 2. [`apply`] applies a committed command to the [`state`], and allocates addresses and ports.
 //!    [`feature_level`] versions its rules.
 //! 3. [`plan`] creates, schedules, updates, restarts and removes tasks.
 //! 4. [`assign`] selects the assignments of each node.
 //!
 //! The rules of individual features are in [`network`], [`gateway`], [`volume`], [`cron`] and [`template`].
-//! [`health`] has the health rules of `skep status`, and [`explain`] says why a task is pending.
+//! [`health`] has the health rules of `skep status`, and [`explain`] says why a task waits or failed.
 
 pub mod abandoned_joins;
 mod address_quarantine;
@@ -23,7 +22,7 @@ pub mod clock_skew;
 pub mod constraint;
 pub mod cron;
 pub mod cron_schedule;
-pub mod dashboard;
+pub mod dashboard_settings;
 pub mod describe_change;
 pub mod devices;
 pub mod docker_socket;
@@ -42,7 +41,7 @@ mod indexes;
 pub mod ipam;
 pub mod labels;
 pub mod local_image;
-pub mod metrics;
+pub mod metrics_settings;
 pub mod network;
 pub mod placement_labels;
 pub mod plan;
@@ -63,7 +62,6 @@ pub mod task_diff;
 pub mod template;
 pub mod unmigrated_nodes;
 mod update_settings;
-pub mod validate;
 pub mod volume;
 pub mod volume_data;
 

@@ -35,11 +35,6 @@ fn is_usable(image: &LocalImage, node: &Node) -> bool {
         && constraint::has_architecture(node, &image.architecture)
 }
 
-fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
-    let texts = spec.task.placement.as_ref().map_or(&[][..], |p| &p.constraints);
-    constraint::first_unmet(texts, node).is_none()
-}
-
 /// The ids of the nodes that run the service now, and could run `spec` with `image`. Includes nodes that
 /// report a full disk, because an update stops the tasks on these nodes too.
 pub fn running_nodes<'a>(
@@ -51,7 +46,7 @@ pub fn running_nodes<'a>(
     let tasks = state.tasks.by(By::Service, service_id);
     let live = tasks.filter(|task| should_run(task) && is_assigned(task) && !has_ended(task));
     live.filter_map(|task| state.nodes.get(&task.node_id))
-        .filter(|node| is_usable(image, node) && meets_constraints(spec, node))
+        .filter(|node| is_usable(image, node) && constraint::allows_node(&spec.task, node))
         .map(|node| &node.id)
         .collect()
 }
@@ -63,8 +58,13 @@ pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &Lo
     let nodes = state.ready_nodes();
     let mut nodes =
         Vec::from_iter(nodes.filter(|node| is_usable(image, node) && !image.nodes.contains(&node.id)));
-    nodes.retain(|node| node.spec.role() == Role::Manager || meets_constraints(spec, node));
-    nodes.sort_by_cached_key(|node| (node.spec.role() != Role::Manager, !meets_constraints(spec, node)));
+    nodes.retain(|node| node.spec.role() == Role::Manager || constraint::allows_node(&spec.task, node));
+    nodes.sort_by_cached_key(|node| {
+        (
+            node.spec.role() != Role::Manager,
+            !constraint::allows_node(&spec.task, node),
+        )
+    });
     nodes.into_iter().map(|node| &node.id).collect()
 }
 
@@ -78,7 +78,7 @@ pub fn assigned(state: &ClusterState, node_id: &NodeId) -> BTreeSet<String> {
     let specs = services.flat_map(|service| std::iter::once(&service.spec).chain(&service.previous_spec));
     let copies = specs
         .filter_map(|spec| spec.task.container.local_image.as_deref())
-        .filter(|image| image.nodes.iter().any(|id| id == node_id));
+        .filter(|image| image.nodes.contains(node_id));
     let incoming = state.volume_moves.values();
     let of_moves = incoming
         .filter(|volume_move| volume_move.to == node_id && volume_move.phase().is_in_progress())

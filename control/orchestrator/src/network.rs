@@ -1,5 +1,5 @@
-//! The managers' rules for networks: published ports, floating IPs, encryption, connectivity between nodes,
-//! network policy, and DNS zones.
+//! The managers' rules for networks: published ports, encryption, connectivity between nodes, network policy,
+//! and DNS zones.
 
 pub(crate) mod affinity;
 pub mod allow_list;
@@ -7,6 +7,7 @@ pub mod connectivity;
 pub mod container_routers;
 pub mod deny_list;
 pub mod dns_zones;
+pub mod dynamic_ports;
 pub mod encryption;
 pub mod ingress_ipv6;
 pub mod policy;

@@ -9,10 +9,10 @@ use crate::volume_data::bind_mounts;
 
 /// The label that selects the placement strategy. `binpack` fills one node after another, based on the tasks'
 /// reservations. The default is `spread`, as in Swarm.
-pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
+const STRATEGY_LABEL: &str = "skep.placement.strategy";
 /// If this label is `true`, running tasks are moved when they are spread unevenly and another node has free
 /// capacity.
-pub const REBALANCE_LABEL: &str = "skep.rebalance";
+const REBALANCE_LABEL: &str = "skep.rebalance";
 /// Unless this label is `false`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
 /// If this label is `true`, a constraint that pins the service to one node is ignored when the service's

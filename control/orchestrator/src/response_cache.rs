@@ -60,7 +60,7 @@ impl ResponseCache {
         (request_id.number < proposer.first_pending).then(|| Applied {
             rejection: Some(refuse(
                 Code::Unavailable,
-                "nobody waits for this command any more",
+                "the proposer no longer waits for this command",
             )),
             ..Applied::default()
         })

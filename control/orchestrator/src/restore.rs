@@ -78,11 +78,15 @@ pub fn take_over(
     node.data_path_address.clone_from(&host.data_path_address);
     node.description = Some(host.description.clone());
     node.max_level = host.max_level;
-    (node.key, node.previous_key) = (key, Vec::new());
+    node.key = key;
+    node.previous_key.clear();
     node.trust_digest = root_ca::digest(&root_ca::trusted(cluster));
     node.issuer_digest = root_ca::digest(root_ca::signing(cluster));
     // The host has not reported yet whether it can take tasks.
-    (node.state, node.down_since) = (NodeState::Unknown as i32, None);
-    (node.message, node.is_isolated, node.clock_ahead_s) = (String::new(), false, 0);
+    node.state = NodeState::Unknown as i32;
+    node.down_since = None;
+    node.message.clear();
+    node.is_isolated = false;
+    node.clock_ahead_s = 0;
     Ok(state)
 }

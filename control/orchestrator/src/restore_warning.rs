@@ -4,20 +4,21 @@
 
 use skep_model::{Meta, RestoreInfo, Timestamp};
 
+use crate::duration::format_minutes;
 use crate::state::ClusterState;
 
 const MINUTE: Timestamp = 60_000_000_000;
 
 /// The time of the latest change to any record, or 0 for an empty state.
 pub fn last_modified(state: &ClusterState) -> Timestamp {
-    let payloads = state.secrets.values().chain(state.configs.values());
+    let secrets_and_configs = state.secrets.values().chain(state.configs.values());
     let all = [
         latest(state.cluster.iter().map(|record| &record.meta)),
         latest(state.nodes.values().map(|record| &record.meta)),
         latest(state.services.values().map(|record| &record.meta)),
         latest(state.tasks.values().map(|record| &record.meta)),
         latest(state.networks.values().map(|record| &record.meta)),
-        latest(payloads.map(|record| &record.meta)),
+        latest(secrets_and_configs.map(|record| &record.meta)),
     ];
     all.into_iter().max().unwrap_or_default()
 }
@@ -25,11 +26,7 @@ pub fn last_modified(state: &ClusterState) -> Timestamp {
 /// Warns users that the swarm was restored from one manager's data, and says how old that data was.
 pub fn restore_warning(restored: &RestoreInfo) -> String {
     let minutes = restored.at.saturating_sub(restored.last_change_at).max(0) / MINUTE;
-    let age = match (minutes / 60 / 24, minutes / 60 % 24, minutes % 60) {
-        (0, 0, minutes) => format!("{minutes} min"),
-        (0, hours, minutes) => format!("{hours} h {minutes} min"),
-        (days, hours, _) => format!("{days} d {hours} h"),
-    };
+    let age = format_minutes(minutes.unsigned_abs());
     format!(
         "this swarm was recreated from the data of one manager (--force-new-cluster or skep restore). Its newest change was {age} \
          old then: later ones are lost"

@@ -11,7 +11,7 @@ use skep_model::*;
 
 use crate::errors::invalid;
 use crate::state::ClusterState;
-use crate::{backup, dashboard};
+use crate::{backup, dashboard_settings};
 
 const MAX_NAME_LEN: usize = 64;
 
@@ -61,7 +61,7 @@ pub fn check_size(kind: SecretOrConfigKind, data: &[u8]) -> Result<(), Rejection
 pub fn is_internal(spec: &SecretOrConfigSpec) -> bool {
     let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
     spec.name == backup::KEY_SECRET
-        || spec.name == dashboard::SECRET_NAME
+        || spec.name == dashboard_settings::SECRET_NAME
         || spec.labels.keys().any(is_marked)
 }
 
@@ -118,7 +118,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
     for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
         let exists = |r: &SecretOrConfigReference| {
             let found = state.secrets_or_configs(kind).get(&r.id);
-            found.is_some_and(|p| p.spec.name == r.name)
+            found.is_some_and(|object| object.spec.name == r.name)
         };
         let missing: Vec<&str> = references(spec)
             .filter(|(k, r)| *k == kind && !exists(r))
@@ -137,12 +137,12 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
 /// the task was created.
 pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = SecretOrConfigAssignment> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
-        let payload = state.secrets_or_configs(kind).get(&reference.id)?;
-        let templating = payload.spec.templating.as_ref();
+        let object = state.secrets_or_configs(kind).get(&reference.id)?;
+        let templating = object.spec.templating.as_ref();
         Some(SecretOrConfigAssignment {
             kind: kind as i32,
             id: reference.content_id(),
-            data: payload.content(reference.revision)?.clone(),
+            data: object.content(reference.revision)?.clone(),
             templating: templating.map(|t| t.name.clone()).unwrap_or_default(),
         })
     })

@@ -97,6 +97,7 @@ pub fn truncate_status(status: &mut TaskStatus) {
     truncate_text(&mut status.message);
     truncate_text(&mut status.err);
     if status.encoded_len() > MAX_REPORT_BYTES {
-        (status.container, status.ports) = (None, Vec::new());
+        status.container = None;
+        status.ports.clear();
     }
 }

@@ -48,7 +48,7 @@ struct Snapshot {
     #[prost(message, repeated, tag = "13")]
     floating_ips: Vec<FloatingIp>,
     #[prost(uint32, tag = "14")]
-    last_ingress_index: u32,
+    last_floating_ip_index: u32,
     #[prost(message, repeated, tag = "15")]
     secrets: Vec<SecretOrConfig>,
     #[prost(message, repeated, tag = "16")]
@@ -130,7 +130,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         last_vni: state.last_vni,
         quarantined: quarantined.collect(),
         floating_ips: records(&state.floating_ips),
-        last_ingress_index: state.last_ingress_index,
+        last_floating_ip_index: state.last_floating_ip_index,
         secrets: records(&state.secrets),
         configs: records(&state.configs),
         responses: state.responses.records(),
@@ -182,7 +182,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
             })
             .collect(),
         floating_ips: by_id(snapshot.floating_ips, |a| &a.id),
-        last_ingress_index: snapshot.last_ingress_index,
+        last_floating_ip_index: snapshot.last_floating_ip_index,
         secrets: by_id(snapshot.secrets, |s| &s.id),
         configs: by_id(snapshot.configs, |c| &c.id),
         subnet_cache: SubnetCache::default(),

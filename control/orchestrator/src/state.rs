@@ -1,5 +1,5 @@
-//! The swarm's state in memory, which is the same on all managers. The helper functions here build the names
-//! of tasks, and say which tasks get connections.
+//! The swarm's state in memory, which is the same on all managers. Also has the basic predicates on specs
+//! and tasks, such as whether a task should run, has ended, or gets connections.
 //!
 //! The state is the result of applying all commands in the Raft log.
 
@@ -42,12 +42,13 @@ pub struct ClusterState {
     /// around, because the network's tasks may still be stopping.
     pub last_vni: u32,
     /// The last index that was assigned to a floating IP. It never decreases.
-    pub last_ingress_index: u32,
+    pub last_floating_ip_index: u32,
     /// Recently freed addresses, by network id. [`Quarantine`] says when each may be reused. Subnets of
     /// removed networks are listed here too, with an empty network id.
     pub quarantined: QuarantinedAddresses,
     /// A cache of parsed subnets, which may be out of date. Read it through `ipam::ranges_to_avoid`.
     pub subnet_cache: SubnetCache,
+    /// The responses to recent commands, so that a retried command is not applied twice.
     pub responses: ResponseCache,
     pub volume_moves: BTreeMap<MoveId, Arc<VolumeMove>>,
     pub volumes: Table<VolumeRecord, VolumeId>,

@@ -75,18 +75,12 @@ fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
             .local_image
             .clone_from(&actual.container.local_image);
     }
-    if desired.placement != actual.placement {
-        let met = node.is_some_and(|node| meets_constraints(desired.placement.as_ref(), node));
-        if met {
-            desired.placement.clone_from(&actual.placement);
-        }
+    if desired.placement != actual.placement
+        && node.is_some_and(|node| constraint::allows_node(&desired, node))
+    {
+        desired.placement.clone_from(&actual.placement);
     }
     desired == actual
-}
-
-fn meets_constraints(placement: Option<&Placement>, node: &Node) -> bool {
-    let texts = placement.map_or(&[][..], |p| &p.constraints);
-    constraint::parse_all(texts).is_some_and(|all| constraint::all_met(&all, node))
 }
 
 #[cfg(test)]

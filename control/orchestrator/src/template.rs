@@ -54,7 +54,7 @@ pub fn expand(
     exec::run(text, &tree, root(values, functions.is_some()), functions)
 }
 
-fn root(values: &TemplateValues, is_payload: bool) -> Value {
+fn root(values: &TemplateValues, is_secret_or_config: bool) -> Value {
     let text = |text: &str| Value::Text(text.to_string());
     let service = vec![
         ("ID", text(values.service_id)),
@@ -98,8 +98,8 @@ fn root(values: &TemplateValues, is_payload: bool) -> Value {
             Value::Struct("struct { ID string; Name string; Slot string }", task),
         ),
     ];
-    let name = if is_payload {
-        "*template.SecretContext"
+    let name = if is_secret_or_config {
+        "*template.PayloadContext"
     } else {
         "*template.Context"
     };

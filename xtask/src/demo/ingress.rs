@@ -49,12 +49,12 @@ fn add_address(demo: &DemoRunner<'_>) -> Result<String> {
 }
 
 /// The address's entry in the output of `skep floating-ip ls -o json`.
-struct AddressStatus {
+struct FloatingIpStatus {
     active_node: Option<String>,
     reason: String,
 }
 
-fn address_status(demo: &DemoRunner<'_>, node: &Node) -> Result<AddressStatus> {
+fn address_status(demo: &DemoRunner<'_>, node: &Node) -> Result<FloatingIpStatus> {
     let text = demo.skep_quiet(node, &["floating-ip", "ls", "-o", "json"])?;
     let list: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     let wanted = FLOATING_IP.to_string();
@@ -64,7 +64,7 @@ fn address_status(demo: &DemoRunner<'_>, node: &Node) -> Result<AddressStatus> {
         address == Some(&wanted)
     });
     let found = found.with_context(|| format!("{FLOATING_IP} is not in {text}"))?;
-    Ok(AddressStatus {
+    Ok(FloatingIpStatus {
         active_node: found["holder"].as_str().map(ToString::to_string),
         reason: found["reason"].as_str().unwrap_or_default().to_string(),
     })

@@ -5,21 +5,19 @@
 use std::io::stdin;
 
 use anyhow::{Context, anyhow, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_acme::core::names::object_name;
+use skep_client::docker_api::SecretOrConfig;
 use skep_client::output::{Format, Output};
 use skep_host::say;
 use skep_model::api::Fallible;
 use skep_model::api::alerts::AlertTest;
-use skep_model::duration;
+use skep_model::{SecretOrConfigId, duration};
 use skep_monitoring::alerts::core::status::{AlertRow, AlertStatus};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
-use super::docker_api_types::Secret;
+use super::labeled_secrets;
 use super::tables::table;
 
 #[derive(Debug, Subcommand)]
@@ -29,7 +27,7 @@ pub enum AlertCommand {
         /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from standard input, which keeps it out
         /// of the shell history
         url: String,
-        /// Send 'Authorization: Bearer SECRET' with each alert, for servers that want it
+        /// Send 'Authorization: Bearer SECRET' with each alert, for servers that require it
         #[arg(long)]
         secret: Option<String>,
         /// How long a problem must last before an alert is sent
@@ -84,7 +82,7 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
             if found.is_empty() {
                 bail!("alerts are off already");
             }
-            remove(&found).await?;
+            labeled_secrets::remove(found).await?;
             say!("alerts are off");
             Ok(())
         }
@@ -99,13 +97,9 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     // Use a new secret each time. The secret also records the sent alerts, and that record must not carry
     // over to the new URL.
     let nonce: [u8; 8] = rand::random();
-    let spec = json!({
-        "Name": object_name("alert", &server, &nonce),
-        "Labels": {WEBHOOK_LABEL: server},
-        "Data": STANDARD.encode(data),
-    });
-    skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
-    remove(&before)
+    let name = object_name("alert", &server, &nonce);
+    labeled_secrets::create(&name, &json!({WEBHOOK_LABEL: server}), &data).await?;
+    labeled_secrets::remove(before)
         .await
         .context("the new address is in use, but the old one is still stored")?;
     say!("alerts go to {server}. To try it: skep alert test");
@@ -113,17 +107,10 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
 }
 
 /// Ids of the secrets that hold a webhook.
-async fn webhook_secret_ids() -> anyhow::Result<Vec<String>> {
-    let mut secrets: Vec<Secret> = skep_client::get("/secrets").await?;
+async fn webhook_secret_ids() -> anyhow::Result<Vec<SecretOrConfigId>> {
+    let mut secrets: Vec<SecretOrConfig> = skep_client::get("/secrets").await?;
     secrets.retain(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));
     Ok(secrets.into_iter().map(|secret| secret.id).collect())
-}
-
-async fn remove(ids: &[String]) -> anyhow::Result<()> {
-    for id in ids {
-        skep_client::delete::<IgnoredAny>(&format!("/secrets/{id}")).await?;
-    }
-    Ok(())
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
@@ -154,7 +141,7 @@ fn format_status(status: &AlertStatus) -> String {
     let mut parts = vec![rows, destination];
     if let Some(next) = &status.next {
         parts.push(format!(
-            "the last message was not taken: {}. The next try is at {next}",
+            "the last message was not delivered: {}. The next try is at {next}",
             status.error
         ));
     }

@@ -3,7 +3,7 @@
 //! backup.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,8 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
+use skep_common::disk::sync_parent_dir;
+use skep_common::if_found;
 use skep_host::say;
 use skep_model::api::backup::{KeyRequest, KeyResponse};
 use skep_orchestrator::backup::{Backup, BackupKey, MAGIC};
@@ -36,7 +38,7 @@ pub struct Options {
 /// Refuses a bare word such as `ls` as the file name, because the user probably meant a subcommand.
 fn check_file_name(file: &Path) -> anyhow::Result<()> {
     let name = file.to_string_lossy();
-    anyhow::ensure!(
+    ensure!(
         name.contains(['/', '.']),
         "'skep backup' has no subcommands. To save the swarm under this name, write ./{name}. 'skep volume backups' lists the backups of volumes"
     );
@@ -123,15 +125,13 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         drop(fs::remove_file(&temporary));
         return Err(error.into());
     }
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    Ok(File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?)
+    Ok(sync_parent_dir(path)?)
 }
 
 /// Checks that `path` may be overwritten. An existing file must be an earlier backup, or empty.
 fn check_replaceable(path: &Path) -> anyhow::Result<()> {
-    let found = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        found => found?,
+    let Some(found) = if_found(fs::symlink_metadata(path))? else {
+        return Ok(());
     };
     ensure!(
         !found.is_dir(),

@@ -68,8 +68,8 @@ async fn set_swarm_cronjob(reads_swarm_cronjob: bool, timezone: Option<String>) 
 
 fn format_services(response: &CronList) -> String {
     let labels = match response.reads_swarm_cronjob {
-        true => "labels of swarm-cronjob count",
-        false => "labels of swarm-cronjob mean nothing: 'skep cron on' changes that",
+        true => "labels of swarm-cronjob are used",
+        false => "labels of swarm-cronjob are ignored: 'skep cron on' changes that",
     };
     let rows = response.services.iter().map(|row| {
         let next = match &row.error {

@@ -10,8 +10,8 @@ use skep_client::escape;
 use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::ingress::{
-    AddAddress, AddressAdded, AddressInfo, AddressMoved, AddressStatus, IngressStatus, Ipv6Status,
-    MoveAddress,
+    AddFloatingIpRequest, FloatingIpAdded, FloatingIpInfo, FloatingIpMoved, FloatingIpStatus,
+    FloatingIpStatusList, Ipv6Status, MoveFloatingIpRequest,
 };
 
 use super::ingress::IPV6_ENDPOINT;
@@ -66,7 +66,7 @@ pub enum FloatingIpCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
     match command {
         FloatingIpCommand::Add {
@@ -77,14 +77,15 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
         FloatingIpCommand::Ls {
             settings: false,
             output,
-        } => output
-            .output
-            .print(fetch_floating_ips().await?.as_slice(), tables::ingress),
+        } => output.output.print(
+            fetch_floating_ips().await?.as_slice(),
+            tables::floating_ip_statuses,
+        ),
         FloatingIpCommand::Ls {
             settings: true,
             output,
         } => {
-            let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
+            let addresses: Vec<FloatingIpInfo> = skep_client::get("/skep/ingress/addresses").await?;
             output.output.print(addresses.as_slice(), tables::floating_ips)
         }
         FloatingIpCommand::Move { address, to, detach } => move_to(&address, to, detach).await,
@@ -93,8 +94,8 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
 }
 
 /// Fetches the floating IPs and their active nodes, as this node sees them. Strips the prefix lengths.
-async fn fetch_floating_ips() -> anyhow::Result<Vec<AddressStatus>> {
-    let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
+async fn fetch_floating_ips() -> anyhow::Result<Vec<FloatingIpStatus>> {
+    let FloatingIpStatusList { mut addresses } = skep_client::get("/skep/ingress").await?;
     for row in &mut addresses {
         row.address = row.ip().to_string();
     }
@@ -102,12 +103,12 @@ async fn fetch_floating_ips() -> anyhow::Result<Vec<AddressStatus>> {
 }
 
 async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
-    let request = AddAddress {
+    let request = AddFloatingIpRequest {
         address: address.to_string(),
         interface: interface.unwrap_or_default(),
         constraints,
     };
-    let added: AddressAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
+    let added: FloatingIpAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
     say!("{}", added.address.as_deref().unwrap_or(address));
     if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
         say_error!(
@@ -135,7 +136,7 @@ async fn remove(addresses: &[String]) -> anyhow::Result<()> {
 
 async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {
     let path = format!("/skep/ingress/addresses/{}/move", escape(address));
-    let AddressMoved { address, node } = skep_client::post(&path, &MoveAddress { node }).await?;
+    let FloatingIpMoved { address, node } = skep_client::post(&path, &MoveFloatingIpRequest { node }).await?;
     if detach {
         say!("{address} is to be held by {node}");
         return Ok(());
@@ -158,7 +159,7 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
             MOVE_TIMEOUT.as_secs(),
             match active_node {
                 Some(other) => format!("{other} still holds it"),
-                None => "no active node".to_string(),
+                None => "no node holds it".to_string(),
             }
         ),
     }
@@ -189,11 +190,11 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     }
 }
 
-fn active_node_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
+fn active_node_of<'a>(addresses: &'a [FloatingIpStatus], address: &str) -> Option<&'a str> {
     find_row(addresses, address)?.holder.as_deref()
 }
 
-fn find_row<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
+fn find_row<'a>(addresses: &'a [FloatingIpStatus], address: &str) -> Option<&'a FloatingIpStatus> {
     addresses.iter().find(|row| row.address == address)
 }
 
@@ -241,7 +242,7 @@ mod tests {
     fn active_node_is_found_by_address() {
         let page =
             json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
-        let page: Vec<AddressStatus> = from_json(page);
+        let page: Vec<FloatingIpStatus> = from_json(page);
         assert_eq!(active_node_of(&page, "192.0.2.9"), Some("n1"));
         assert_eq!(active_node_of(&page, "192.0.2.8"), None);
         assert_eq!(active_node_of(&page, "192.0.2.7"), None);

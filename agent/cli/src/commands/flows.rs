@@ -35,13 +35,14 @@ pub struct Options {
     /// How long to observe, such as 10m [default: 5s, or 1m with --suggest]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "follow")]
     duration: Option<Duration>,
-    /// Only what this service sends or receives
+    /// Show only traffic to or from this service
     #[arg(long)]
     service: Option<String>,
-    /// Only what this node's containers send or receive, or what the node itself saw
+    /// Show only traffic to or from this node's containers, and traffic that this node observed
     #[arg(long)]
     node: Option<String>,
-    /// Only dropped packets, connections to ports without a listener, what a rule in audit mode would refuse, or the rest
+    /// Show only traffic with this verdict. 'refused' means that nothing listens on the port. 'audited'
+    /// means that a rule in audit mode would drop the traffic
     #[arg(long, value_enum)]
     verdict: Option<Verdict>,
     /// json: one connection on each line

@@ -16,16 +16,14 @@ use skep_gateway::feed::Labels;
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
-use skep_orchestrator::gateway::NAME;
-use skep_orchestrator::gateway::{IMAGE, STRICT_LABEL};
+use skep_orchestrator::gateway::{IMAGE, NAME, STRICT_LABEL};
 use tokio::time::{Instant, sleep};
 
-use super::docker_api_types::Task;
 use certificate::CertificateCommand;
 use dns_challenge::DnsChallengeCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, TestOptions};
-use service::{find_service, update};
+use service::{fetch_tasks, find_service, update};
 
 mod certificate;
 mod dns_challenge;
@@ -35,8 +33,6 @@ mod service;
 mod stats;
 mod status;
 
-/// The API path that lists the gateway's tasks whose desired state is running.
-const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 const EMAIL_LABEL: &str = "skep.gateway.email";
 const ACME_LABEL: &str = "skep.gateway.acme";
 const WILDCARDS_LABEL: &str = "skep.gateway.wildcards";
@@ -65,7 +61,7 @@ pub enum GatewayCommand {
     Stats(Output),
     /// Show how a request would be routed
     Test(TestOptions),
-    /// Define middlewares that the labels of all services may name
+    /// Define middlewares that any service can use in its labels
     Middleware {
         #[command(subcommand)]
         command: MiddlewareCommand,
@@ -136,7 +132,7 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
     match command {
         GatewayCommand::On(options) => on(&options).await,
         GatewayCommand::Off => off().await,
-        GatewayCommand::Status(output) => status::show(&output, TASKS_PATH).await,
+        GatewayCommand::Status(output) => status::show(&output).await,
         GatewayCommand::Ls(output) => routes::list(&output).await,
         GatewayCommand::Stats(output) => stats::show(&output).await,
         GatewayCommand::Test(request) => routes::test(&request).await,
@@ -220,8 +216,8 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
             created => created.map(drop)?,
         },
     }
-    if let Some(opened) = preview::newly_exposed(&before, &after) {
-        say_error!("{opened}");
+    if let Some(warning) = preview::newly_exposed(&before, &after) {
+        say_error!("{warning}");
     }
     wait_until_running().await
 }
@@ -295,10 +291,10 @@ fn apply_options(mut spec: Value, options: &OnOptions, settings: &BTreeMap<Strin
 
 /// Waits until a gateway runs on every node that should have one.
 async fn wait_until_running() -> anyhow::Result<()> {
-    let began = Instant::now();
+    let start = Instant::now();
     let mut printed = BTreeSet::new();
     loop {
-        let tasks: Vec<Task> = skep_client::get(TASKS_PATH).await?;
+        let tasks = fetch_tasks().await?;
         let running = tasks.iter().filter(|task| task.status.state == "running");
         let running = running.count();
         let errors = tasks.iter().map(|task| task.status.err.clone());
@@ -312,7 +308,7 @@ async fn wait_until_running() -> anyhow::Result<()> {
         if running > 0 && running == tasks.len() {
             return Ok(());
         }
-        if began.elapsed() > START_TIMEOUT {
+        if start.elapsed() > START_TIMEOUT {
             let seconds = START_TIMEOUT.as_secs();
             bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' shows details");
         }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Command;
 use clap_complete::{Shell, generate_to};
 
-/// Where each shell looks for the completions of `skep`, below `/usr/share`.
+/// The path of each shell's completion file, relative to `/usr/share`.
 const SHELLS: [(Shell, &str); 3] = [
     (Shell::Bash, "bash-completion/completions/skep"),
     (Shell::Fish, "fish/vendor_completions.d/skep.fish"),

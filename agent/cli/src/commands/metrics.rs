@@ -42,7 +42,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     match options.command {
         None => {}
         Some(MetricsCommand::On { listen, allow }) => {
-            let listen = listen.unwrap_or_else(|| skep_orchestrator::metrics::DEFAULT_PORT.to_string());
+            let listen =
+                listen.unwrap_or_else(|| skep_orchestrator::metrics_settings::DEFAULT_PORT.to_string());
             configure(Some(listen), allow).await?;
         }
         Some(MetricsCommand::Off) => configure(None, None).await?,
@@ -65,7 +66,7 @@ async fn configure(listen: Option<String>, allow: Option<String>) -> anyhow::Res
     };
     match tokio::time::timeout(PROPAGATION_TIMEOUT, applied).await {
         Ok(applied) => applied,
-        Err(_) => bail!("the swarm knows it, but this node has not received it yet: see skep status"),
+        Err(_) => bail!("the setting is stored, but this node has not received it yet: see skep status"),
     }
 }
 

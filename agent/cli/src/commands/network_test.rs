@@ -14,18 +14,18 @@ use clap::Subcommand;
 use futures_util::future::join_all;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use skep_client::docker_api::{Node, Task, demultiplex_log};
 use skep_client::get;
 use skep_client::json::{list, text};
 use skep_docker::engine::builtin_images;
 use skep_host::{say, say_error};
-use skep_model::Availability;
+use skep_model::{Availability, NodeId};
 use skep_orchestrator::network::ingress_ipv6;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport};
 use self::report::{ClientAddress, PortResult, Results, format_results};
-use super::docker_api_types::{Node, Task};
 
 /// How long to wait for the results of all containers.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
@@ -80,7 +80,7 @@ async fn network(egress: Option<String>) -> anyhow::Result<()> {
     let removed = clean_up().await;
     let mut results = results?;
     if !results.failures().is_empty() {
-        say_error!("asking the hosts for the reason");
+        say_error!("waiting for the hosts to diagnose the failures");
         results.problems = node_problems().await?;
     }
     say!("{}", format_results(&results));
@@ -136,7 +136,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         &targets,
     )
     .await?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut done = 0;
     loop {
         results.reports = read_reports().await?;
@@ -144,7 +144,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
             done = results.reports.len();
             say_error!("{done} of {} tests are done", 2 * nodes.len());
         }
-        if done == 2 * nodes.len() || began.elapsed() > RESULTS_TIMEOUT {
+        if done == 2 * nodes.len() || started_at.elapsed() > RESULTS_TIMEOUT {
             break;
         }
         sleep(POLL_INTERVAL).await;
@@ -176,14 +176,14 @@ async fn start(
 
 /// Waits until any node reports a problem, and returns the nodes' status messages.
 async fn node_problems() -> anyhow::Result<BTreeMap<String, String>> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let nodes: Vec<Node> = get("/nodes").await?;
         let notes = nodes
             .into_iter()
             .map(|node| (node.description.hostname, node.status.message));
         let notes: BTreeMap<String, String> = notes.filter(|(_, note)| !note.is_empty()).collect();
-        if !notes.is_empty() || began.elapsed() > DIAGNOSIS_TIMEOUT {
+        if !notes.is_empty() || started_at.elapsed() > DIAGNOSIS_TIMEOUT {
             return Ok(notes);
         }
         sleep(POLL_INTERVAL).await;
@@ -253,31 +253,16 @@ async fn read_reports() -> anyhow::Result<Vec<PeerReport>> {
     let mut reports = Vec::new();
     for service in [PLAIN, ENCRYPTED] {
         let log = skep_client::get_bytes(&format!("/services/{service}/logs?stdout=1")).await?;
-        reports.extend(
-            log_lines(&log)
-                .iter()
-                .filter_map(|line| serde_json::from_slice::<PeerReport>(line).ok()),
-        );
+        let text = demultiplex_log(&log);
+        let lines = text.split(|byte| *byte == b'\n');
+        reports.extend(lines.filter_map(|line| serde_json::from_slice::<PeerReport>(line).ok()));
     }
     Ok(reports)
 }
 
-/// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its
-/// length.
-fn log_lines(mut log: &[u8]) -> Vec<Vec<u8>> {
-    let mut text = Vec::new();
-    while let Some((header, rest)) = log.split_first_chunk::<8>() {
-        let [_, _, _, _, length @ ..] = *header;
-        let length = (u32::from_be_bytes(length) as usize).min(rest.len());
-        text.extend_from_slice(&rest[..length]);
-        log = &rest[length..];
-    }
-    text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
-}
-
 /// Records which container has which address, and the reason for each container that has not started.
 async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()> {
-    let names: BTreeMap<String, String> = nodes
+    let names: BTreeMap<NodeId, String> = nodes
         .iter()
         .map(|node| (node.id.clone(), node.description.hostname.clone()))
         .collect();
@@ -309,7 +294,7 @@ async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()>
 
 /// Removes everything that a test created. A network can be removed only when no container is attached.
 async fn clean_up() -> anyhow::Result<()> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let mut remaining = Vec::new();
         for (kind, path) in [("service", "services"), ("network", "networks")] {
@@ -327,22 +312,9 @@ async fn clean_up() -> anyhow::Result<()> {
         if remaining.is_empty() {
             return Ok(());
         }
-        if began.elapsed() > CLEANUP_TIMEOUT {
+        if started_at.elapsed() > CLEANUP_TIMEOUT {
             bail!("this is left of the test: {}", remaining.join("; "));
         }
         sleep(POLL_INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_lines_span_frames() {
-        let frame = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
-        let log = [frame("{\"a\""), frame(":1}\nb"), vec![1, 0]].concat();
-        assert_eq!(log_lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
-        assert_eq!(log_lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
     }
 }

@@ -1,5 +1,5 @@
-//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and tells the
-//! user what to do next. The agent does the work in `agent/node/src/daemon/restore.rs` and
+//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and prints the
+//! next steps. The agent does the work in `agent/node/src/daemon/restore.rs` and
 //! `agent/node/src/daemon/reconnect.rs`.
 
 use std::io::{IsTerminal, stdin};

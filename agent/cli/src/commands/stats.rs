@@ -63,15 +63,15 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -> Vec<Row> {
     let rows = containers.iter().filter_map(|container| {
         let (name, task_id) = container.name.rsplit_once('.')?;
-        let (node_id, measure) = current
+        let (node_id, usage) = current
             .iter()
             .find(|(_, node)| node.tasks.contains_key(task_id))?;
-        let task = measure.tasks.get(task_id)?;
+        let task = usage.tasks.get(task_id)?;
         let earlier = before.get(node_id);
         let cpu = earlier.and_then(|earlier| {
-            let seconds = measure.at.checked_sub(earlier.at).filter(|passed| *passed > 0)?;
+            let elapsed = usage.at.checked_sub(earlier.at).filter(|elapsed| *elapsed > 0)?;
             let busy = task.cpu?.checked_sub(earlier.tasks.get(task_id)?.cpu?)?;
-            Some(busy as f64 / seconds as f64)
+            Some(busy as f64 / elapsed as f64)
         });
         Some(Row {
             name: name.to_string(),

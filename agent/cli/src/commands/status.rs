@@ -35,7 +35,7 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let status: Status = match skep_client::get("/skep/status").await {
         Ok(status) => status,
-        // This host's Engine says nothing about a remote agent.
+        // The state of this host's Engine cannot explain why a remote agent is unreachable.
         Err(error) if Endpoint::current()?.is_remote() => return Err(error),
         Err(error) => return Err(explain_unreachable(error, options.docker_socket.as_deref()).await),
     };

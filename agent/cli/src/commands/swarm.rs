@@ -1,16 +1,15 @@
 //! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the
 //! WireGuard keys, and waits a limited time until every node uses them. The commands for join tokens are in
-//! `token.rs`.
+//! `join_token.rs`.
 
 use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Subcommand, ValueEnum};
-use serde::de::IgnoredAny;
 use skep_host::{say, say_error};
-use skep_model::api::net::{Encryption, SetEncryption, Tunnel};
+use skep_model::api::net::{Encryption, RekeyResponse, SetEncryption, Tunnel};
 
-use super::token::{self, TokenCommand};
+use super::join_token::{self, TokenCommand};
 use super::{restore, tables};
 
 /// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
@@ -54,7 +53,7 @@ pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     match command {
         SwarmCommand::Encrypt { which, allow_public } => encrypt(which, allow_public).await,
         SwarmCommand::Reconnect { manager, addresses } => restore::reconnect(manager, addresses).await,
-        SwarmCommand::Token { command } => token::run(command).await,
+        SwarmCommand::Token { command } => join_token::run(command).await,
     }
 }
 
@@ -91,7 +90,7 @@ async fn encrypt(which: Option<EncryptionMode>, allow_public: bool) -> anyhow::R
 /// # Errors
 /// No key is in use, or other nodes do not adopt the new one.
 pub async fn rekey() -> anyhow::Result<()> {
-    skep_client::post_empty::<IgnoredAny>("/skep/net/rekey").await?;
+    skep_client::post_empty::<RekeyResponse>("/skep/net/rekey").await?;
     say_error!(
         "new keys were generated; the old ones are removed when every node uses the new ones, in about ten seconds"
     );
@@ -104,7 +103,7 @@ pub async fn rekey() -> anyhow::Result<()> {
     match tokio::time::timeout(REKEY_TIMEOUT, replaced).await {
         Ok(replaced) => replaced?,
         Err(_) => bail!(
-            "the old key is still in use: a node that lives does not know the new one yet (skep net tunnel shows both)"
+            "the old key is still in use: a live node does not have the new one yet (skep net tunnel shows both)"
         ),
     }
     say!("this node's WireGuard keys are new");

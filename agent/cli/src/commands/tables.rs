@@ -1,10 +1,9 @@
-//! Prints the tables of `skep floating-ip ls`, `skep net` and `skep swarm token ls`, or a message if a table
-//! is empty. Most values come from `agent/node/src/daemon/status_endpoints.rs`. `skep status` is in
-//! `status.rs`.
+//! Helpers that all commands use to format tables. Also formats the output of `skep config`, `floating-ip`,
+//! `ingress`, `net` and `swarm`. Many of the values come from `agent/node/src/daemon/status_endpoints.rs`.
 
 use comfy_table::{Row, Table, presets};
 use skep_host::setting::Setting;
-use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Status, ProviderInfo};
+use skep_model::api::ingress::{AllowLists, FloatingIpInfo, FloatingIpStatus, Ipv6Status, ProviderInfo};
 use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
 use skep_model::api::tokens::TokenInfo;
 
@@ -93,7 +92,7 @@ pub fn settings(settings: &[Setting]) -> String {
 }
 
 /// Formats each floating IP with its active node.
-pub fn ingress(addresses: &[AddressStatus]) -> String {
+pub fn floating_ip_statuses(addresses: &[FloatingIpStatus]) -> String {
     let has_provider = addresses.iter().any(|row| row.provider.is_some());
     let mut header = vec!["ADDRESS", "ACTIVE NODE", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
     header.extend(has_provider.then_some("PROVIDER"));
@@ -122,7 +121,7 @@ pub fn provider(info: Option<&ProviderInfo>) -> String {
 }
 
 /// Formats the configured floating IPs, and the nodes that may hold each.
-pub fn floating_ips(addresses: &[AddressInfo]) -> String {
+pub fn floating_ips(addresses: &[FloatingIpInfo]) -> String {
     let rows = addresses.iter().map(|row| {
         [
             row.address.clone(),
@@ -257,7 +256,10 @@ mod tests {
              "previous": "n1", "owners": ["n2", "n3"]},
             {"address": "192.0.2.10", "holder": null, "since": null, "reason": null, "owners": []},
         ]);
-        let lines: Vec<String> = ingress(&from_json::<Vec<_>>(held)).lines().map(words).collect();
+        let lines: Vec<String> = floating_ip_statuses(&from_json::<Vec<_>>(held))
+            .lines()
+            .map(words)
+            .collect();
         assert_eq!(lines[0], "ADDRESS ACTIVE NODE SINCE REASON PREVIOUS OWNERS");
         assert_eq!(
             lines[1],
@@ -271,7 +273,7 @@ mod tests {
             .map(words)
             .collect();
         assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
-        assert!(ingress(&[]).starts_with("no floating IP"));
+        assert!(floating_ips(&[]).starts_with("no floating IP"));
     }
 
     #[test]

@@ -32,20 +32,20 @@ fn format_status(status: &UpgradeStatus) -> String {
         due,
         nodes,
     } = status;
-    let works = format!("the swarm is at feature level {level}");
+    let current = format!("the swarm is at feature level {level}");
     if common > level {
         let due = due.as_deref().unwrap_or("a week from now");
         return format!(
-            "{works}; every node knows level {common}: 'skep upgrade finish' takes it, else it is taken at {due}"
+            "{current}; every node knows level {common}: 'skep upgrade finish' switches to it now, otherwise the swarm switches at {due}"
         );
     }
     if nodes.iter().all(|node| node.knows <= *level) {
-        return format!("{works}, the newest that its nodes know");
+        return format!("{current}, the newest that its nodes know");
     }
     let behind = nodes.iter().filter(|node| node.knows <= *level);
     let names: Vec<&str> = behind.map(|node| node.node.as_str()).collect();
     format!(
-        "{works}; a later level needs a newer version of Skep on: {}",
+        "{current}; a later level needs a newer version of Skep on: {}",
         names.join(", ")
     )
 }

@@ -3,20 +3,21 @@
 //! An unchanged service is not updated, because an update would overwrite its previous spec, which a rollback
 //! needs. A deployment is stateless, so it can be run again after an interruption.
 
-use skep_model::{RestartCondition, ServiceSpec};
+use skep_client::docker_api::{Service, Task};
+use skep_model::{RestartCondition, ServiceId, ServiceSpec};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::state::is_job;
 
 use super::diff;
 use super::progress::is_active;
 use super::stack::{Stack, StackService};
-use super::swarm::{Service, Swarm, Task};
+use super::swarm::Swarm;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
     Create,
     Update {
-        id: String,
+        id: ServiceId,
         /// The version that the plan is based on. The update fails if somebody has changed the service since.
         version: u64,
         reasons: Vec<String>,
@@ -42,7 +43,7 @@ impl Step {
         let counts = &existing.service_status;
         let is_idle = reasons.is_empty() && !spec.labels.contains_key(SCHEDULE_LABEL);
         // Rerun an unchanged job, unless it is still running from an interrupted deployment. A rerun would
-        // kill it, and it may be halfway through a database migration.
+        // kill the job, possibly halfway through a database migration.
         if is_idle && is_job(spec) && counts.running_tasks == 0 {
             reasons.push("the job runs again".to_string());
         } else if is_idle && !is_job(spec) && may_give_up(spec) && counts.running_tasks < counts.desired_tasks

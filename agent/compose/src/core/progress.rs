@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_model::{RestartCondition, ServiceMode, ServiceSpec};
+use skep_client::docker_api::{Service, Task};
+use skep_model::{RestartCondition, ServiceMode, ServiceSpec, TaskId};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::state::is_job;
 
 use super::project::Condition;
-use super::swarm::{Service, Task};
 
 /// How long new tasks must keep running before the service counts as deployed. Does not apply if the swarm
 /// has already monitored them during a rolling update.
@@ -53,10 +53,10 @@ pub struct Progress {
     /// Whether the service was being rolled back to the project's spec before the deployment.
     was_rollback: bool,
     /// The tasks that had ended before the deployment.
-    history: BTreeSet<String>,
+    history: BTreeSet<TaskId>,
     /// The tasks that have failed during the deployment. They are copied here, because the swarm may delete
     /// them at any time.
-    failed: BTreeMap<String, Task>,
+    failed: BTreeMap<TaskId, Task>,
     running_since: Option<Duration>,
     /// The highest number of ready tasks, and when it was reached.
     best: Option<(usize, Duration)>,
@@ -114,7 +114,7 @@ impl Progress {
         };
         let waiting = current
             .iter()
-            .find(|task| is_wanted(task) && !has_ended(task) && task.status.state != "running");
+            .find(|task| should_run(task) && !has_ended(task) && task.status.state != "running");
         let text = self.describe(spec, phase, [ready, desired], waiting.copied());
         let (_, since) = match self.best {
             Some(best) if best.0 >= ready => best,
@@ -129,8 +129,8 @@ impl Progress {
 
     fn needs_monitoring(&self, service: &Service, current: &[&Task]) -> bool {
         let is_monitored = self.is_changed && service.update_status.state == "completed";
-        let is_doubtful = self.is_changed || current.iter().any(|task| has_failed(&service.spec, task));
-        is_doubtful && !is_monitored && !is_job(&service.spec)
+        let may_be_unstable = self.is_changed || current.iter().any(|task| has_failed(&service.spec, task));
+        may_be_unstable && !is_monitored && !is_job(&service.spec)
     }
 
     fn is_settled(
@@ -168,7 +168,9 @@ impl Progress {
             }
         }
         if is_stopped {
-            let mut named = tasks.iter().filter(|task| status.message.contains(&task.id));
+            let mut named = tasks
+                .iter()
+                .filter(|task| status.message.contains(task.id.as_str()));
             let reason = match status.state.as_str() {
                 "rollback_completed" => "the update failed, and was rolled back",
                 _ => &status.message,
@@ -256,7 +258,7 @@ fn slot<'a>(spec: &ServiceSpec, task: &'a Task) -> (u64, &'a str) {
     (task.slot, if is_global(spec) { &task.node_id } else { "" })
 }
 
-/// How many slots a service needs, and how many of them have a current task that has reached each stage.
+/// How many slots a service needs, and how many of them have a current task that has reached each state.
 struct Counts {
     desired: usize,
     started: usize,
@@ -271,7 +273,7 @@ impl Counts {
         let count = |tasks: &[&Task], states: &[&str]| {
             let counted = tasks.iter().filter(|task| match task.status.state.as_str() {
                 "complete" if !has_failed(spec, task) => true,
-                state => is_wanted(task) && states.contains(&state),
+                state => should_run(task) && states.contains(&state),
             });
             counted
                 .map(|task| slot(spec, task))
@@ -279,8 +281,8 @@ impl Counts {
                 .len()
         };
         let nodes = |tasks: &[&Task]| {
-            let wanted = tasks.iter().filter(|task| is_wanted(task));
-            wanted.map(|task| &task.node_id).collect::<BTreeSet<_>>().len()
+            let desired = tasks.iter().filter(|task| should_run(task));
+            desired.map(|task| &task.node_id).collect::<BTreeSet<_>>().len()
         };
         let running = count(current, &["running"]);
         Self {
@@ -305,10 +307,10 @@ impl Counts {
 /// because a broken job could otherwise never be replaced.
 pub fn is_active(task: &Task) -> bool {
     let is_unschedulable = task.status.state == "pending" && !task.status.err.is_empty();
-    is_wanted(task) && !has_ended(task) && task.desired_state != "ready" && !is_unschedulable
+    should_run(task) && !has_ended(task) && task.desired_state != "ready" && !is_unschedulable
 }
 
-fn is_wanted(task: &Task) -> bool {
+fn should_run(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "ready" | "running" | "complete")
 }
 

@@ -314,7 +314,6 @@ pub struct Volume {
     pub labels: Labels,
 }
 
-/// A secret or config.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SecretOrConfig {

@@ -1,12 +1,11 @@
-//! The fields of Docker API responses that a deployment reads.
+//! The state of the swarm before a deployment, as the manager reports it.
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
-use skep_api::UnrecordedVolumes;
-use skep_model::{IpamConfig, Labels, SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec, predefined_name};
+use skep_client::docker_api::{Network, SecretOrConfig, Service};
+use skep_model::api::stack::UnrecordedVolumes;
+use skep_model::{SecretOrConfigKind, predefined_name};
 
-/// The swarm before the deployment.
 #[derive(Default)]
 pub struct Swarm {
     /// The host name of the manager that serves the requests.
@@ -38,12 +37,12 @@ impl Swarm {
         mounts.any(|mount| mount.source == volume)
     }
 
-    pub fn payload(&self, kind: SecretOrConfigKind, name: &str) -> Option<&SecretOrConfig> {
-        let payloads = match kind {
+    pub fn secret_or_config(&self, kind: SecretOrConfigKind, name: &str) -> Option<&SecretOrConfig> {
+        let objects = match kind {
             SecretOrConfigKind::Secret => &self.secrets,
             SecretOrConfigKind::Config => &self.configs,
         };
-        payloads.iter().find(|payload| payload.spec.name == name)
+        objects.iter().find(|object| object.spec.name == name)
     }
 
     /// Makes the services refer to networks, secrets and configs by name only.
@@ -65,110 +64,4 @@ impl Swarm {
             }
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Version {
-    pub index: u64,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Service {
-    #[serde(rename = "ID")]
-    pub id: String,
-    pub version: Version,
-    pub spec: ServiceSpec,
-    pub update_status: UpdateStatus,
-    pub service_status: TaskCounts,
-    pub job_status: JobStatus,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct UpdateStatus {
-    pub state: String,
-    pub message: String,
-}
-
-impl UpdateStatus {
-    pub fn is_paused(&self) -> bool {
-        self.state.ends_with("paused")
-    }
-
-    pub fn is_rollback(&self) -> bool {
-        self.state.starts_with("rollback")
-    }
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct TaskCounts {
-    pub running_tasks: u64,
-    pub desired_tasks: u64,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct JobStatus {
-    pub job_iteration: Option<Version>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Task {
-    #[serde(rename = "ID")]
-    pub id: String,
-    pub version: Version,
-    #[serde(rename = "ServiceID")]
-    pub service_id: String,
-    #[serde(rename = "NodeID")]
-    pub node_id: String,
-    pub slot: u64,
-    pub desired_state: String,
-    pub status: TaskStatus,
-    pub job_iteration: Option<Version>,
-    /// Whether the task has its service's current spec.
-    #[serde(skip)]
-    pub is_up_to_date: bool,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct TaskStatus {
-    pub state: String,
-    pub err: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Network {
-    pub id: String,
-    pub name: String,
-    pub scope: String,
-    pub internal: bool,
-    pub attachable: bool,
-    #[serde(rename = "EnableIPv6")]
-    pub ipv6: bool,
-    pub labels: Option<Labels>,
-    pub options: Option<Labels>,
-    #[serde(rename = "IPAM")]
-    pub ipam: Ipam,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Ipam {
-    pub config: Option<Vec<IpamConfig>>,
-}
-
-/// A secret or config.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct SecretOrConfig {
-    #[serde(rename = "ID")]
-    pub id: String,
-    pub version: Version,
-    pub spec: SecretOrConfigSpec,
 }

@@ -4,13 +4,14 @@
 mod progress;
 
 use serde_json::{Value, json};
-use skep_api::UnrecordedVolume;
+use skep_client::docker_api::{Service, Task};
+use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::template::spec::expand_with_placeholders;
 
 use super::plan::{Action, Step, obsolete_services};
 use super::stack::{PROJECT_LABEL, Report, Stack};
-use super::swarm::{Service, Swarm, Task};
+use super::swarm::Swarm;
 use super::translate::{Client, FileInfo, translate};
 use super::{diff, image, project, unsupported};
 

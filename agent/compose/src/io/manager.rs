@@ -6,22 +6,21 @@ use anyhow::Context;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_api::{StackCheck, UnrecordedVolumes};
+use skep_client::docker_api::{SecretOrConfig, Service, Task, demultiplex_log};
 use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
 use skep_host::say_error;
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
+use skep_model::api::stack::{StackCheck, UnrecordedVolumes};
 use skep_model::api::volumes::VolumeList;
-use skep_model::{SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec};
+use skep_model::{SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId};
 
 use crate::core::image::Distribution;
 use crate::core::project::Project;
 use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
-use crate::core::swarm::{SecretOrConfig, Service, Swarm, Task};
+use crate::core::swarm::Swarm;
 
 const LOG_LINES: usize = 10;
-/// The size of a log frame's header. The header's last four bytes are the frame's length.
-const FRAME_HEADER_SIZE: usize = 8;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -32,7 +31,7 @@ struct Info {
 #[derive(Deserialize)]
 struct Created {
     #[serde(rename = "ID")]
-    id: String,
+    id: SecretOrConfigId,
 }
 
 #[derive(Deserialize)]
@@ -93,7 +92,7 @@ pub async fn tasks(stack: &str) -> anyhow::Result<Vec<Task>> {
         json!({"label": stack_label(stack), "_up-to-date": ["true"]}),
     ))
     .await?;
-    let current: BTreeSet<String> = current.into_iter().map(|task| task.id).collect();
+    let current: BTreeSet<TaskId> = current.into_iter().map(|task| task.id).collect();
     for task in &mut tasks {
         task.is_up_to_date = current.contains(&task.id);
     }
@@ -155,11 +154,11 @@ pub async fn put_content(
 }
 
 /// Creates or updates a secret or config, and returns its id.
-pub async fn put_payload(
+pub async fn put_secret_or_config(
     kind: SecretOrConfigKind,
     spec: &SecretOrConfigSpec,
     existing: Option<&SecretOrConfig>,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<SecretOrConfigId> {
     let path = format!("/{}s", kind.as_str());
     let context = || format!("store {} {}", kind.as_str(), spec.name);
     let Some(existing) = existing else {
@@ -181,7 +180,7 @@ pub async fn put_payload(
 /// Creates the service, or updates the service with this id and version. Returns the manager's warnings.
 pub async fn put_service(
     spec: &ServiceSpec,
-    existing: Option<(&str, u64)>,
+    existing: Option<(&ServiceId, u64)>,
     login: Option<&str>,
 ) -> anyhow::Result<Vec<String>> {
     let path = match existing {
@@ -206,15 +205,10 @@ pub async fn log_tail(task: &Task, has_tty: bool) -> anyhow::Result<String> {
         task.id
     ))
     .await?;
-    let mut text = Vec::new();
-    let mut rest = &log[..];
-    while !has_tty
-        && let Some(([_, _, _, _, length @ ..], body)) = rest.split_first_chunk::<FRAME_HEADER_SIZE>()
-    {
-        let (line, next) = body.split_at(body.len().min(u32::from_be_bytes(*length) as usize));
-        text.extend(line);
-        rest = next;
-    }
-    text.extend(rest);
+    let text = if has_tty {
+        log.to_vec()
+    } else {
+        demultiplex_log(&log)
+    };
     Ok(String::from_utf8_lossy(&text).into_owned())
 }

@@ -19,7 +19,7 @@ use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::CertificateLookup;
+use crate::io::tls::CertificateLookup;
 
 /// The timeout for resolving all names, which are looked up concurrently.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

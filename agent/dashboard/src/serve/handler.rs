@@ -15,11 +15,11 @@ use ring::digest;
 use serde_json::{Value, json};
 
 use super::limits::ConnectionPermit;
-use crate::core::allowlist::{self, Action, authorize};
+use crate::core::allowlist::{AccessError, Action, authorize};
 use crate::core::assets::find_asset;
 use crate::core::redact::redact;
-use crate::core::token::{Grant, Key, TokenError};
-use crate::core::update_policy::{self, UpdateRequest, apply_update};
+use crate::core::token::{Grant, Key};
+use crate::core::update_policy::{UpdateError, UpdateRequest, apply_update};
 use crate::io::api::{ResponseBody, call_api};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -137,17 +137,13 @@ fn is_cached(headers: &HeaderMap, tag: &str) -> bool {
         .any(|listed| listed.trim().trim_start_matches("W/") == tag)
 }
 
-fn unauthorized(error: TokenError) -> HttpError {
-    http_error(StatusCode::UNAUTHORIZED, error)
-}
-
 /// Verifies the request's bearer token, and returns what it allows. The token is not a cookie, because
 /// browsers send cookies to all ports of a host, including the ports of swarm services.
 fn authenticate(server: &Server, headers: &HeaderMap) -> Result<Grant, HttpError> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer "));
     let grant = server.key.verify(token.unwrap_or_default(), now());
-    let grant = grant.map_err(unauthorized)?;
+    let grant = grant.map_err(|error| http_error(StatusCode::UNAUTHORIZED, error))?;
     Ok(Grant {
         can_change: grant.can_change && server.allows_changes,
         ..grant
@@ -168,8 +164,8 @@ async fn forward_to_api(
     let action = authorize(parts.method.as_str(), path, query, grant.can_change);
     let action = action.map_err(|refused| {
         let status = match refused {
-            allowlist::AccessError::Unknown => StatusCode::NOT_FOUND,
-            allowlist::AccessError::ReadOnly => StatusCode::FORBIDDEN,
+            AccessError::Unknown => StatusCode::NOT_FOUND,
+            AccessError::ReadOnly => StatusCode::FORBIDDEN,
         };
         http_error(status, refused)
     })?;
@@ -213,10 +209,10 @@ async fn updated_spec(
     }
     apply_update(&current, requested, request).map_err(|error| {
         let status = match error {
-            update_policy::UpdateError::Outdated => StatusCode::CONFLICT,
-            update_policy::UpdateError::ForbiddenField
-            | update_policy::UpdateError::Repository
-            | update_policy::UpdateError::Rollback => StatusCode::FORBIDDEN,
+            UpdateError::Outdated => StatusCode::CONFLICT,
+            UpdateError::ForbiddenField | UpdateError::Repository | UpdateError::Rollback => {
+                StatusCode::FORBIDDEN
+            }
         };
         http_error(status, error)
     })

@@ -75,8 +75,8 @@ impl ConnectionPermit {
         });
     }
 
-    /// Waits until the connection has been expired for the duration `grace`. A connection expires when it has
-    /// no valid token.
+    /// Waits until `grace` has passed since the connection expired. A connection expires with its token, or
+    /// after [`UNAUTHENTICATED_TIMEOUT`] if it presents none.
     pub async fn expired(&self, grace: Duration) {
         let until = || self.state.borrow().expires_at + grace;
         while Instant::now() < until() {

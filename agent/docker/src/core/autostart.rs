@@ -1,6 +1,6 @@
 //! Selects the standalone containers (`docker run --restart`) that Docker could not start while Skep's
-//! network was down. `agent/node/src/member/autostart.rs` decides when to look for these containers, and
-//! starts them.
+//! network was down. `agent/node/src/member/restart_standalone_containers.rs` decides when to check for these
+//! containers, and starts them.
 //!
 //! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error
 //! text.

@@ -22,7 +22,7 @@ pub enum Phase {
     Exited { code: i64 },
 }
 
-/// A container that carries a task's label and this node's id.
+/// A container that carries a task's label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     pub id: String,

@@ -10,7 +10,7 @@ use bollard::query_parameters::LogsOptionsBuilder;
 use futures_util::TryStreamExt;
 
 use super::create::label;
-use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, with_timeout};
+use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, if_exists, with_timeout};
 
 /// The max number of bytes to keep from the end of a program's output.
 const MAX_TAIL_BYTES: usize = 1000;
@@ -65,11 +65,11 @@ impl Engine {
         };
         let mut writers = Vec::new();
         for container in self.list(false, None).await? {
-            if let (true, Some(id)) = (container.mounts.iter().flatten().any(writes), &container.id) {
-                match self.inspect(id).await {
-                    Err(error) if error.status() == Some(404) => {}
-                    other => writers.push(other?),
-                }
+            if container.mounts.iter().flatten().any(writes)
+                && let Some(id) = &container.id
+            {
+                let inspected = if_exists(self.inspect(id).await)?;
+                writers.extend(inspected);
             }
         }
         Ok(writers)

@@ -27,7 +27,7 @@ const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 impl Engine {
     pub async fn create_builtin_image(&self, name: &str) -> Result<(), EngineError> {
-        let docker = self.client("make", name)?;
+        let docker = self.client("create", name)?;
         let (repository, tag) = name.split_once(':').unwrap_or((name, "latest"));
         let options = CreateImageOptionsBuilder::default()
             .from_src("-")
@@ -37,7 +37,7 @@ impl Engine {
         let body = body_full(Bytes::from_static(&EMPTY_TAR));
         let created = docker.create_image(Some(options), Some(body), None);
         let created = created.try_for_each(|_| async { Ok(()) });
-        with_timeout("make", name, WRITE_TIMEOUT, created).await
+        with_timeout("create", name, WRITE_TIMEOUT, created).await
     }
 
     /// Removes the images, except those that a container uses or is about to use. Returns whether all are

@@ -2,7 +2,7 @@
 
 use bollard::models::{ContainerStateStatusEnum, RestartPolicyNameEnum};
 
-use super::{Engine, EngineError};
+use super::{Engine, EngineError, if_exists};
 use crate::core::autostart::ExitedContainer;
 
 impl Engine {
@@ -22,9 +22,8 @@ impl Engine {
     pub async fn exited(&self, id: &str) -> Result<Option<ExitedContainer>, EngineError> {
         use RestartPolicyNameEnum as Policy;
 
-        let response = match self.inspect(id).await {
-            Err(error) if error.status() == Some(404) => return Ok(None),
-            response => response?,
+        let Some(response) = if_exists(self.inspect(id).await)? else {
+            return Ok(None);
         };
         let policy = response.host_config.and_then(|host| host.restart_policy?.name);
         let state = response

@@ -74,7 +74,7 @@ impl Engine {
     /// The node's IPv4 address on Docker's default bridge; `None` if there is no such bridge.
     ///
     /// # Errors
-    /// [`EngineError`].
+    /// Fails if the Engine does not respond.
     pub async fn bridge_gateway(&self) -> Result<Option<String>, EngineError> {
         let mut networks = self.networks(None).await?.into_iter();
         let bridge = networks.find(|network| network.name.as_deref() == Some("bridge"));

@@ -10,7 +10,7 @@ use skep_model::Mount;
 use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::create::{CreateParams, label};
-use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
+use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, if_exists, ignore_not_found, with_timeout};
 
 /// A running container that has mounted a directory, or something inside it.
 pub struct MountUser {
@@ -34,10 +34,7 @@ impl Engine {
     /// Returns `None` if the volume does not exist.
     pub async fn volume(&self, name: &str) -> Result<Option<Volume>, EngineError> {
         let docker = self.client("inspect volume", name)?;
-        match with_timeout("inspect volume", name, READ_TIMEOUT, docker.inspect_volume(name)).await {
-            Err(error) if error.status() == Some(404) => Ok(None),
-            other => other.map(Some),
-        }
+        if_exists(with_timeout("inspect volume", name, READ_TIMEOUT, docker.inspect_volume(name)).await)
     }
 
     /// Checks the volumes that `mounts` declares as local. Sets [`label::DATA_ELSEWHERE`] if all of them

@@ -8,7 +8,7 @@ use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
 
-use super::live_restore::{parse, read, render, replace};
+use super::daemon_json::{parse, read, render, replace_or_remove};
 
 const HOSTS_KEY: &str = "hosts";
 /// The socket that systemd passes.
@@ -194,10 +194,8 @@ pub fn restore(path: &Path, drop_in: &str) -> anyhow::Result<()> {
     if !path.exists() {
         return Ok(());
     }
-    match without_socket_activation(&read(path)?, before).with_context(|| path.display().to_string())? {
-        Some(text) => replace(path, &text),
-        None => std::fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
-    }
+    let text = without_socket_activation(&read(path)?, before).with_context(|| path.display().to_string())?;
+    replace_or_remove(path, text)
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! Switches Docker's option `live-restore` on and off in `/etc/docker/daemon.json`, so that containers keep
 //! running while Docker restarts. All other settings in the file are kept.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use serde_json::{Map, Value};
-use skep_common::{default_if_not_found, if_found};
+use serde_json::Value;
+
+use super::daemon_json::{parse, read, render, replace, replace_or_remove};
 
 const LIVE_RESTORE_KEY: &str = "live-restore";
 
@@ -34,21 +32,6 @@ fn without_option(text: &str) -> anyhow::Result<Option<String>> {
     let mut settings = parse(text)?;
     settings.remove(LIVE_RESTORE_KEY);
     Ok((!settings.is_empty()).then(|| render(&settings)))
-}
-
-pub(super) fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
-    if text.trim().is_empty() {
-        return Ok(Map::new());
-    }
-    serde_json::from_str(text).context("it is not a JSON object")
-}
-
-pub(super) fn render(settings: &Map<String, Value>) -> String {
-    format!("{:#}\n", Value::Object(settings.clone()))
-}
-
-pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    default_if_not_found(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
 }
 
 /// Whether `daemon.json` sets `live-restore`, to either value.
@@ -99,41 +82,14 @@ pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
 /// # Errors
 /// Fails if the file cannot be read or written.
 pub fn remove_option(path: &Path) -> anyhow::Result<()> {
-    match without_option(&read(path)?).with_context(|| path.display().to_string())? {
-        Some(text) => replace(path, &text),
-        None => fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
-    }
-}
-
-/// Replaces `daemon.json` atomically, because Docker does not start with a partly written file.
-pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
-    // Preserve a symlink, the mode and the owner: the file may contain passwords.
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    let temporary = path.with_extension("json.skep");
-    let write = || {
-        fs::create_dir_all(path.parent().unwrap_or(&path))?;
-        let before = if_found(fs::metadata(&path))?;
-        let mut options = OpenOptions::new();
-        let mode = before.as_ref().map_or(0o644, |before| before.mode() & 0o777);
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(mode)
-            .open(&temporary)?;
-        if let Some(before) = before {
-            fchown(&file, Some(before.uid()), Some(before.gid()))?;
-        }
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)
-    };
-    write().with_context(|| format!("write {}", path.display()))
+    let text = without_option(&read(path)?).with_context(|| path.display().to_string())?;
+    replace_or_remove(path, text)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use super::*;
 

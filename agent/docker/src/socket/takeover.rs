@@ -19,7 +19,7 @@ use skep_host::say;
 use tokio::time::sleep;
 
 use super::listen_addresses::{self, Hosts, ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
-use super::live_restore;
+use super::{daemon_json, live_restore};
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
@@ -27,7 +27,7 @@ pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 /// The path that the systemd drop-in is renamed to while [`release`] runs. systemd ignores the file under
 /// this name.
 const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";
-/// Comment in the drop-in that tells `release` to switch live-restore off again.
+/// Comment in the drop-in that makes `release` switch live-restore off again.
 const LIVE_RESTORE_MARKER: &str = "# live-restore was off before.";
 const RELAY_UNIT: &str = "skep-docker.socket";
 const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
@@ -203,7 +203,7 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
             ..ListenConfig::default()
         });
     }
-    let settings = live_restore::read(Path::new(DAEMON_JSON))?;
+    let settings = daemon_json::read(Path::new(DAEMON_JSON))?;
     let running = dockerd_command().await?;
     let unit = property("docker.service", "ExecStart").await?;
     let current = Hosts::read(&running, &settings);
@@ -323,7 +323,7 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
     fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
     if let Some((text, _)) = planned {
-        live_restore::replace(settings, &text)?;
+        daemon_json::replace(settings, &text)?;
     }
     restart_docker(&["enable", "--now", RELAY_UNIT], was_running).await?;
     if was_running {

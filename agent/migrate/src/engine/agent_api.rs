@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_client::{post_long_running, restore};
 use skep_host::io::systemd::systemctl;
 use skep_host::say;
+use skep_model::api::backup::OwnKeyRequest;
 use skep_model::restore::AddressOptions;
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::feature_level;
@@ -42,11 +43,8 @@ pub fn is_member(info: &Value) -> bool {
 /// This host is not a Skep manager, or the swarm has no leader.
 pub async fn skep_state() -> anyhow::Result<Backup> {
     let key = BackupKey::new(rand::random());
-    let sealed = post_long_running(
-        "/skep/backup/own-key",
-        json!({"key": key.text()}).to_string().into(),
-    )
-    .await?;
+    let request = serde_json::to_vec(&OwnKeyRequest { key: key.text() })?;
+    let sealed = post_long_running("/skep/backup/own-key", request.into()).await?;
     Ok(Backup::open(&sealed, &key, feature_level::LATEST)?)
 }
 

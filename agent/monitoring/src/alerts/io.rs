@@ -17,8 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 4096;
 /// Max characters of a response that are shown to users.
 const MAX_EXCERPT_CHARS: usize = 200;
-/// A fragment of a secret is redacted from a response if it has at least this length. Matching only whole
-/// secrets is not enough, because a server may truncate or escape a secret that it echoes.
+/// The min length of a secret's fragment that is redacted from a response. Matching only complete secrets is
+/// not enough, because a server may truncate or escape a secret that it echoes.
 const REDACT_WINDOW: usize = 8;
 
 /// Why an alert could not be posted. The error contains neither the webhook's address nor its token, because
@@ -100,7 +100,7 @@ fn redact<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
     }
     let marked: Vec<(char, bool)> = text.into_iter().zip(is_secret).collect();
     let runs = marked.chunk_by(|previous, next| previous.1 && next.1);
-    let redacted = runs.map(|stretch| match stretch[0] {
+    let redacted = runs.map(|run| match run[0] {
         (character, false) => character.to_string(),
         (_, true) => "...".to_string(),
     });

@@ -77,7 +77,7 @@ fn issue(id: &str, node: &str) -> HealthIssue {
 #[test]
 fn many_down_nodes_do_not_hide_other_issues() {
     let down = (0..100).map(|number| issue("node-down", &number.to_string()));
-    let found = to_findings(down.chain([issue("service", "web")]).collect(), "own");
+    let found = to_findings(down.chain([issue("service", "web")]).collect(), &"own".into());
     let texts: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
     assert_eq!(
         texts[MAX_LISTED_NODES - 1..],
@@ -88,5 +88,5 @@ fn many_down_nodes_do_not_hide_other_issues() {
 #[test]
 fn findings_omit_issues_of_local_node() {
     let issues = vec![issue("node", "n1"), issue("disk-full", "n1"), issue("node", "n2")];
-    assert_eq!(to_findings(issues, "n1"), [issue("node", "n2").finding]);
+    assert_eq!(to_findings(issues, &"n1".into()), [issue("node", "n2").finding]);
 }

@@ -52,20 +52,19 @@ pub struct Counters {
 
 pub async fn node(source: &Collector) -> node::NodeMetrics {
     let context = &source.context;
-    let measure = measure(&source.host_context, Some(context)).await;
+    let usage = measure(&source.host_context, Some(context)).await;
     let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
     let mut facts = node::NodeMetrics {
-        usage: measure,
+        usage,
         process,
         overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
-        certificate: context.identity.borrow().claims().map(|names| Validity {
-            start: names.issued,
-            end: names.not_after,
+        certificate: context.identity.borrow().claims().map(|claims| Validity {
+            start: claims.issued,
+            end: claims.not_after,
         }),
         ..node::NodeMetrics::default()
     };
-    let network = context.network();
-    if let Some(network) = network {
+    if let Some(network) = context.network() {
         facts.flows = match network.flow_usage().await {
             Ok(usage) => Some(usage),
             Err(error) => {
@@ -130,7 +129,7 @@ pub fn swarm(
 /// Collects the statistics of this node's task containers, and of the host.
 pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let context = &source.context;
-    let mut measure = measure(&source.host_context, Some(context)).await;
+    let mut usage = measure(&source.host_context, Some(context)).await;
     let pids = task_pids(context);
     let now = source.host_context.clock.now_s();
     let (mut host, memory) = blocking(move || {
@@ -141,7 +140,7 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
         (io::host(now), memory.collect::<BTreeMap<String, MemoryUse>>())
     })
     .await;
-    host.interfaces = std::mem::take(&mut measure.host.nics);
+    host.interfaces = std::mem::take(&mut usage.host.nics);
     let assignments = context.desired.borrow().assignments.clone();
     let statuses = Arc::clone(&context.statuses.borrow());
     let containers = assignments.tasks.values().filter_map(|task| {
@@ -152,7 +151,7 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
             image: task.spec.container.image.clone(),
             labels: labels(task, &context.node_id),
             started_at: status.timestamp / 1_000_000_000,
-            usage: measure.tasks.remove(task.id.as_str())?,
+            usage: usage.tasks.remove(task.id.as_str())?,
             memory: memory.get(task.id.as_str()).copied().unwrap_or_default(),
         })
     });

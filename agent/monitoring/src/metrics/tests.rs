@@ -348,7 +348,7 @@ fn only_swarm_members_may_scrape() {
     );
     let found = |client: &str| {
         let listen = settings.listen.parse().unwrap();
-        targets(&items, "n1", listen, client.parse().unwrap(), "/metrics").to_string()
+        targets(&items, &"n1".into(), listen, client.parse().unwrap(), "/metrics").to_string()
     };
     let outside = found("10.1.2.3");
     assert_eq!(

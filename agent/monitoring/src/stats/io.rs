@@ -105,11 +105,11 @@ pub fn disk_usage(dirs: &[PathBuf]) -> BTreeMap<String, DiskUsageStats> {
 
 fn disk(dir: &Path) -> Option<(String, DiskUsageStats)> {
     let found = statvfs(dir).ok()?;
-    let measure = DiskUsageStats {
+    let usage = DiskUsageStats {
         size: found.blocks() * found.fragment_size(),
         available: found.blocks_available() * found.fragment_size(),
     };
-    Some((dir.display().to_string(), measure))
+    Some((dir.display().to_string(), usage))
 }
 
 /// Measures the container that runs the process `pid`. Returns `None` if the process has exited.
@@ -119,20 +119,20 @@ pub fn process(mounts: &CgroupMounts, pid: i64) -> Option<TaskUsageStats> {
     let mut interfaces = core::parse_net_dev(&devices);
     interfaces.remove("lo");
     let group = |controller: &str| skep_host::core::cgroup::cgroup_dir(mounts, &groups, controller);
-    let measure = TaskUsageStats {
+    let usage = TaskUsageStats {
         received: Some(interfaces.values().map(|stats| stats.received).sum()),
         sent: Some(interfaces.values().map(|stats| stats.sent).sum()),
         ..TaskUsageStats::default()
     };
-    let measure = match group("") {
-        Some(dir) => read_cgroup_v2(measure, &dir),
-        None => measure,
+    let usage = match group("") {
+        Some(dir) => read_cgroup_v2(usage, &dir),
+        None => usage,
     };
-    Some(read_cgroup_v1(measure, group))
+    Some(read_cgroup_v1(usage, group))
 }
 
 /// Reads the cgroup v2 counters.
-fn read_cgroup_v2(measure: TaskUsageStats, dir: &Path) -> TaskUsageStats {
+fn read_cgroup_v2(usage: TaskUsageStats, dir: &Path) -> TaskUsageStats {
     let stat = read_text(dir.join("cpu.stat")).unwrap_or_default();
     let pages = read_text(dir.join("memory.stat")).unwrap_or_default();
     let cache = core::parse_value(&pages, "inactive_file").unwrap_or(0);
@@ -143,13 +143,13 @@ fn read_cgroup_v2(measure: TaskUsageStats, dir: &Path) -> TaskUsageStats {
         memory_limit: read_number(dir.join("memory.max")),
         read: disks.map(|(read, _)| read),
         written: disks.map(|(_, written)| written),
-        ..measure
+        ..usage
     }
 }
 
 /// Fills in missing values from cgroup v1, which has one hierarchy per controller. A host can use both
 /// versions at once.
-fn read_cgroup_v1(measure: TaskUsageStats, group: impl Fn(&str) -> Option<PathBuf>) -> TaskUsageStats {
+fn read_cgroup_v1(usage: TaskUsageStats, group: impl Fn(&str) -> Option<PathBuf>) -> TaskUsageStats {
     let path_of = |controller, file| group(controller).map(|dir| dir.join(file));
     let pages = path_of("memory", "memory.stat")
         .and_then(read_text)
@@ -166,14 +166,14 @@ fn read_cgroup_v1(measure: TaskUsageStats, group: impl Fn(&str) -> Option<PathBu
         (limit < NO_LIMIT).then_some(limit)
     };
     TaskUsageStats {
-        cpu: measure
+        cpu: usage
             .cpu
             .or_else(|| path_of("cpuacct", "cpuacct.usage").and_then(read_number)),
-        memory: measure.memory.or_else(memory),
-        memory_limit: measure.memory_limit.or_else(limit),
-        read: measure.read.or(disks.map(|(read, _)| read)),
-        written: measure.written.or(disks.map(|(_, written)| written)),
-        ..measure
+        memory: usage.memory.or_else(memory),
+        memory_limit: usage.memory_limit.or_else(limit),
+        read: usage.read.or(disks.map(|(read, _)| read)),
+        written: usage.written.or(disks.map(|(_, written)| written)),
+        ..usage
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parses `/proc/[pid]/net/tcp` to find a container's listening ports and count its open connections. Ignores
-//! loopback sockets, and decides which TCP states count. `agent/node/src/reconciler/worker.rs` waits for
-//! ports to open and for connections to end.
+//! loopback sockets, and decides which TCP states count. The steps in `agent/node/src/reconciler/worker/`
+//! wait for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -40,7 +40,7 @@ pub struct Sources {
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     /// The problems reported by the task that manages floating IPs.
-    pub ingress_problems: watch::Receiver<Vec<String>>,
+    pub floating_ip_problems: watch::Receiver<Vec<String>>,
     pub tunnel: watch::Receiver<tunnel::State>,
     pub locals: watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>,
     pub link_changes: watch::Receiver<u64>,

@@ -64,10 +64,15 @@ impl NetworkReconciler {
         self.repair(&snapshot, &locals, source, full, problems).await;
         let ip_placements = self.sync_floating_ip_interfaces(assignments, &snapshot, problems);
         let bridges = self.driver.bridges().await;
-        let ingress = ip_placements
+        let floating_ip_interfaces = ip_placements
             .values()
             .filter_map(|placement| Some(placement.interface.as_ref()?.index));
-        let uplinks = uplinks(&snapshot, data_path_address, &ingress.collect(), &bridges.foreign);
+        let uplinks = uplinks(
+            &snapshot,
+            data_path_address,
+            &floating_ip_interfaces.collect(),
+            &bridges.foreign,
+        );
         let local_addresses = primary_addresses(&uplinks);
         let floating_ips = assignments.floating_ips.values();
         let floating_ips: Vec<IpAddr> = floating_ips.map(|floating_ip| floating_ip.address.ip()).collect();
@@ -242,7 +247,7 @@ impl NetworkReconciler {
         snapshot: &Snapshot,
         problems: &mut Problems,
     ) -> Placements {
-        problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
+        problems.extend(self.sources.floating_ip_problems.borrow_and_update().clone());
         let data_path_address = self.config.data_path_address;
         let self_index = self.config.self_index;
         let (ip_placements, errors) = placements(assignments, snapshot, data_path_address, self_index);

@@ -15,7 +15,7 @@ use skep_model::{
     ContainerStatus, NetworkId, NodeId, PublishMode, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp,
 };
 use skep_orchestrator::gateway;
-use skep_orchestrator::network::port_limit::fill_dynamic;
+use skep_orchestrator::network::dynamic_ports::fill_dynamic;
 
 /// Milliseconds on a monotonic clock.
 pub type Millis = u64;
@@ -478,17 +478,17 @@ fn plan_shutdown(
             let since = observed.withdrawn.get(&task_id).copied().unwrap_or(now);
             let deadline = since + WITHDRAW_DEADLINE_MS;
             let drain_timeout = u64::try_from(reporter.task.drain).unwrap_or(0) / 1_000_000;
-            let left = (since + drain_timeout).saturating_sub(now);
+            let remaining = (since + drain_timeout).saturating_sub(now);
             // A task without networks and ports is in no load-balancing table, so no other node sends it
             // traffic.
             let is_in_tables = !reporter.task.networks.is_empty() || !reporter.task.ports.is_empty();
             if is_in_tables && !reporter.task.released && now < deadline {
                 reporter.plan.schedule_wakeup(deadline);
-            } else if is_in_tables && left > 0 && !observed.drained.contains(&task_id) {
+            } else if is_in_tables && remaining > 0 && !observed.drained.contains(&task_id) {
                 reporter.plan.actions.push(Action::Drain {
                     task_id,
                     pid,
-                    remaining: left,
+                    remaining,
                 });
             } else {
                 reporter.plan.actions.push(Action::Stop {

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 pub async fn watch(daemon: Arc<Daemon>) {
     let mut links = match Links::watch() {
         Ok(links) => links,
-        Err(error) => return tracing::warn!(error = %chain(&error), "no change of address is followed"),
+        Err(error) => return tracing::warn!(error = %chain(&error), "cannot watch for address changes"),
     };
     let mut state = daemon.state.subscribe();
     let mut seen = BTreeSet::new();
@@ -70,14 +70,14 @@ impl Daemon {
     async fn restart_at_new_address(&self) {
         let mut slot = self.lock_member().await;
         let Some(member) = slot.take() else { return };
-        let lock = match restart::unlock_key_of(&member) {
-            Ok(lock) => lock,
+        let unlock_key = match restart::unlock_key_of(&member) {
+            Ok(key) => key,
             Err(failure) => {
                 *slot = Some(member);
-                return tracing::warn!(error = %chain(&failure), "go on at another address");
+                return tracing::warn!(error = %chain(&failure), "switch to a new address");
             }
         };
         self.suspend(member).await;
-        restart::resume_membership(self, lock, &mut slot).await;
+        restart::resume_membership(self, unlock_key, &mut slot).await;
     }
 }

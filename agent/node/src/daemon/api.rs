@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use skep_api::{
-    Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member as Who, Membership,
+    Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,
 };
 use skep_common::blocking::in_place;
@@ -15,7 +15,7 @@ use skep_manager::state_dir::list_retained;
 use skep_manager::{Manager, UnlockKey};
 use skep_model::api::alerts::AlertTest;
 use skep_model::api::finding::Finding;
-use skep_model::api::ingress::IngressStatus;
+use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
@@ -26,7 +26,7 @@ use skep_network::core::host_ports::PortRecord;
 use skep_network::core::published_ports::protocol_name;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
-use skep_volume::backup_requests;
+use skep_volume::api::handler as volume_api;
 use skep_volume::local::data_dirs::Store;
 use skep_volume::local::inventory;
 use tokio::net::TcpStream;
@@ -39,9 +39,9 @@ use crate::state::MemberChannels;
 impl NodeDaemon for Daemon {
     fn membership(&self) -> Membership {
         match &*self.state.borrow() {
-            State::Starting => Membership::Pending { error: String::new() },
+            State::Starting | State::Pending => Membership::Pending { error: String::new() },
             State::Inactive => Membership::Inactive,
-            State::Pending(error) | State::Leaving(error) => Membership::Pending { error: error.clone() },
+            State::Leaving(error) => Membership::Pending { error: error.clone() },
             State::Locked(node_id) => Membership::Locked {
                 node_id: node_id.clone(),
             },
@@ -152,7 +152,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn local_network_ids(&self) -> Arc<BTreeMap<String, NetworkId>> {
-        // Ask the network driver, which knows the local networks even before the overlay network is up.
+        // Query the network driver, which knows the local networks even before the overlay network is up.
         let ids = self
             .channels()
             .map(|_| self.context.driver.local_networks().borrow().clone());
@@ -197,8 +197,8 @@ impl NodeDaemon for Daemon {
         status_endpoints::status(self).await
     }
 
-    fn ingress(&self) -> IngressStatus {
-        status_endpoints::ingress(self)
+    fn floating_ips(&self) -> FloatingIpStatusList {
+        status_endpoints::floating_ips(self)
     }
 
     async fn measure(&self) -> Option<NodeUsageStats> {
@@ -247,13 +247,13 @@ impl NodeDaemon for Daemon {
         let manager = channels
             .manager()
             .ok_or_else(|| errors::error(503, status_endpoints::NO_MANAGER))?;
-        let response = backup_requests::handle_request(&manager, &channels.node_id, request).await;
+        let response = volume_api::handle_request(&manager, &channels.node_id, request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }
 
-fn node_info(channels: &MemberChannels) -> Who {
-    Who {
+fn node_info(channels: &MemberChannels) -> Member {
+    Member {
         node_id: channels.node_id.clone(),
         cluster_id: channels.cluster_id.clone(),
         address: channels.address.clone(),

@@ -1,5 +1,6 @@
 //! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails
-//! if the address or this node's network is not ready in time. `member/attachments.rs` releases the address.
+//! if the address or this node's network is not ready in time. `member/attachment_cleanup.rs` releases the
+//! address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ pub async fn attach(
         }),
         Err(failure) => {
             if let Err(second) = detach(channels, &id).await {
-                tracing::warn!(error = %chain(&second), "give a reservation back");
+                tracing::warn!(error = %chain(&second), "release a reserved address");
             }
             Err(failure)
         }

@@ -26,7 +26,7 @@ pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Opt
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
         text = format!("{text}. {RECOVERY_HINT}");
     }
-    tracing::error!(error = text, "what this node stored of its swarm");
+    tracing::error!(error = text, "cannot load this node's swarm state");
     // Files from an interrupted init, join or leave hold no membership that could be resumed.
     let salvaged = match failure {
         RunError::Unfinished { .. } => None,

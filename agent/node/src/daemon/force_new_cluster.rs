@@ -97,7 +97,7 @@ impl Daemon {
     }
 }
 
-/// Returns the address of another manager that still has a leader, as far as this node can tell.
+/// Returns the address of another manager that still has a leader, if this node knows of one.
 async fn find_manager_with_leader(channels: &MemberChannels) -> Option<String> {
     match channels.manager() {
         Some(manager) => manager.find_peer_with_leader().await,

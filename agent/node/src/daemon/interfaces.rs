@@ -27,7 +27,7 @@ pub async fn update_addresses(
 ) {
     let snapshot = match context.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,
-        Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
+        Err(error) => return tracing::warn!(error = %chain(&error), "list this node's addresses"),
     };
     let interfaces = InterfaceFile::new(&context.state_dir).load();
     let next = |address: IpAddr| match detect_change(address, &interfaces, &snapshot) {
@@ -70,7 +70,7 @@ pub async fn update_addresses(
     }
     for error in errors {
         // A failure to store the address is only logged, because the next start finds the address again.
-        tracing::warn!(error, "keep the new address");
+        tracing::warn!(error, "store the new address");
     }
     // Record the interfaces now, because the address may change again before `address_change.rs` has seen the
     // new address.
@@ -105,7 +105,7 @@ pub fn record_interfaces(
     if interfaces != recorded
         && let Err(error) = file.store(&interfaces)
     {
-        tracing::warn!(error = %chain(&error), "remember which network interface has this node's address");
+        tracing::warn!(error = %chain(&error), "record which network interface has this node's address");
     }
     has_moved
 }

@@ -38,7 +38,7 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) fn to_own_addresses(&self) -> NodeAddresses {
+    pub(super) fn to_node_addresses(&self) -> NodeAddresses {
         NodeAddresses {
             listen: self.listen,
             advertise: self.advertise,
@@ -90,7 +90,7 @@ impl Daemon {
             &request.data_path_addr,
             &interfaces,
         )?;
-        self.store_nat(&addresses.to_own_addresses())?;
+        self.store_nat(&addresses.to_node_addresses())?;
         let description = describe(&self.context).await;
         let params = InitParams {
             spec: request.spec,
@@ -124,11 +124,11 @@ impl Daemon {
         Ok(node_id.into())
     }
 
-    pub(super) async fn join_swarm(self: &Daemon, request: JoinRequest) -> Result<(), ApiError> {
+    pub(super) async fn join_swarm(&self, request: JoinRequest) -> Result<(), ApiError> {
         let slot = self.prepare_for_new_swarm(self.lock_member().await).await?;
         let addresses = joining_addresses(&request).await?;
-        self.store_nat(&addresses.to_own_addresses())?;
-        self.state.send_replace(State::Pending(String::new()));
+        self.store_nat(&addresses.to_node_addresses())?;
+        self.state.send_replace(State::Pending);
         let (result_tx, result_rx) = oneshot::channel();
         let daemon = self.clone();
         tokio::spawn(async move {

@@ -140,7 +140,7 @@ fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
             return Some(text);
         }
         let left = reachable.saturating_sub(1);
-        if left <= (members.len()) / 2 {
+        if left <= members.len() / 2 {
             text.push_str(&format!(
                 "Removing this node leaves {left} managers out of {}. Without a Raft quorum your swarm will be inaccessible. ",
                 members.len()

@@ -1,5 +1,5 @@
 //! Notifies the managers that this node is leaving. Sets how long a worker or a manager waits for a response,
-//! and tells the user what to run if the managers could not be reached. The other steps of
+//! and shows the user what to run if the managers could not be reached. The other steps of
 //! `docker swarm leave` are in `leave.rs`.
 //!
 //! A manager that leaves without notifying the others still counts in the quorum. A leaving manager therefore

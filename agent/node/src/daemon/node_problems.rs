@@ -39,13 +39,7 @@ const SEE_LOG_REMEDY: &str = "the agent retries automatically; see journalctl -u
 /// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     let mut found = match &*daemon.state.borrow() {
-        State::Starting | State::Inactive => Vec::new(),
-        State::Pending(error) if error.is_empty() => Vec::new(),
-        State::Pending(error) => vec![Finding::error(
-            "membership",
-            format!("this node does not get back into its swarm: {error}"),
-            SEE_LOG_REMEDY,
-        )],
+        State::Starting | State::Inactive | State::Pending => Vec::new(),
         State::Leaving(text) => vec![Finding::warning(
             "membership",
             text,
@@ -175,7 +169,6 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
     let Some(manager) = channels.manager() else {
         return Vec::new();
     };
-    let mut found = Vec::new();
     if manager.is_waiting_for_disk() {
         // The full or failing disk is already reported as a storage problem.
         return Vec::new();
@@ -184,6 +177,7 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
         let text = ControlError::Halted(reason.clone()).to_string();
         return vec![Finding::error("manager", text, RECOVERY_REMEDY)];
     }
+    let mut found = Vec::new();
     let notice = manager.notice();
     found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY_REMEDY)));
     if manager.leader().borrow().is_none() {

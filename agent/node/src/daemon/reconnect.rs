@@ -1,6 +1,6 @@
 //! `skep swarm reconnect`: gives this node a manager's current address. If this host no longer has the node's
 //! stored address, `agent/host/src/core/node_addresses.rs` chooses a new one. `member/manager_discovery.rs`
-//! looks for managers automatically.
+//! searches for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

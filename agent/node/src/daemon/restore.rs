@@ -82,11 +82,11 @@ impl Daemon {
             ),
             _ => failure,
         })?;
-        let own_addresses = found.to_own_addresses();
-        self.store_nat(&own_addresses)?;
+        let node_addresses = found.to_node_addresses();
+        self.store_nat(&node_addresses)?;
         let host = Host {
             address: found.advertise.ip().to_string(),
-            data_path_address: own_addresses.data_path.to_string(),
+            data_path_address: node_addresses.data_path.to_string(),
             manager_address: found.advertise.to_string(),
             description: describe(&self.context).await,
             max_level: self.context.newest_level,

@@ -27,7 +27,7 @@ use skep_manager::state_dir::list_retained;
 use skep_model::api::Fallible;
 use skep_model::api::alerts::AlertTest;
 use skep_model::api::finding::{Finding, health};
-use skep_model::api::ingress::IngressStatus;
+use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, Tunnel, TunnelPeer};
 use skep_model::api::status::{
     AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
@@ -64,7 +64,7 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
             json!(agent_report)
         }
         "progress" => match daemon.channels() {
-            Some(channels) => applied_index_report::report(&channels).await,
+            Some(channels) => json!(applied_index_report::report(&channels).await),
             None => Value::Null,
         },
         "net/drops" => json!(drops(daemon).await),
@@ -88,7 +88,7 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
 }
 
 /// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise
-/// a restart would look like a failure.
+/// a restart would be reported as a failure.
 async fn wait_for_settled_manager(daemon: &Daemon) {
     let settled = async {
         daemon.wait_for_manager().await;
@@ -97,7 +97,7 @@ async fn wait_for_settled_manager(daemon: &Daemon) {
         }
     };
     if timeout(MANAGER_SETTLE_TIMEOUT, settled).await.is_err() {
-        tracing::debug!("a page did not wait for this node's manager");
+        tracing::debug!("a status request did not wait for this node's manager");
     }
 }
 
@@ -113,7 +113,7 @@ async fn ui(daemon: &Daemon) -> UiStatus {
         return unknown(chain(&error));
     }
     let state = manager.state().borrow().clone();
-    controller::status_json(&state, &daemon.context.ui.borrow())
+    controller::ui_status(&state, &daemon.context.ui.borrow())
 }
 
 pub async fn ui_link(daemon: &Daemon, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
@@ -238,7 +238,8 @@ pub async fn status(daemon: &Daemon) -> Status {
         State::Starting => SwarmStatus::Starting,
         State::Inactive => SwarmStatus::Inactive,
         State::Locked(node_id) => SwarmStatus::Locked { node_id },
-        State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
+        State::Pending => SwarmStatus::Pending { error: String::new() },
+        State::Leaving(error) => SwarmStatus::Pending { error },
         State::Broken(error, _) => SwarmStatus::Broken { error },
         State::Member(channels) => SwarmStatus::Active(Box::new(member_status(&channels))),
     };
@@ -351,9 +352,9 @@ fn tasks(channels: &MemberChannels) -> Vec<TaskSummary> {
     desired.assignments.tasks.values().map(row).collect()
 }
 
-pub fn ingress(daemon: &Daemon) -> IngressStatus {
+pub fn floating_ips(daemon: &Daemon) -> FloatingIpStatusList {
     let Some(channels) = daemon.channels() else {
-        return IngressStatus::default();
+        return FloatingIpStatusList::default();
     };
     let assignments = channels.desired.borrow().assignments.clone();
     let network = channels.network();
@@ -365,7 +366,7 @@ pub fn ingress(daemon: &Daemon) -> IngressStatus {
             )
         })
         .unwrap_or_default();
-    IngressStatus {
+    FloatingIpStatusList {
         addresses: status_rows(&assignments, &local_ingress.placements, &lease_status),
     }
 }

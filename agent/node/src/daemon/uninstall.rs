@@ -1,4 +1,4 @@
-//! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and
+//! `skep uninstall`, which runs when the package is removed. `apt remove` keeps the node in its swarm, and
 //! saves the program for a later `apt purge`. A purge takes the node out of its swarm, and removes what Skep
 //! created on this host. Only volumes and images stay.
 
@@ -48,7 +48,7 @@ pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
     link_or_copy(&std::env::current_exe()?, &dir.join("skep"))?;
     if !is_in_swarm {
         say!(
-            "This host still passes published ports on for `skep migrate`. A reboot or `apt purge skep` ends that."
+            "This host still forwards published ports for `skep migrate`. A reboot or `apt purge skep` ends that."
         );
         return Ok(());
     }

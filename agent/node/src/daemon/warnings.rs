@@ -24,25 +24,17 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
         let self_index = swarm.self_index;
         let self_reporting = self_reporting_nodes(channels);
         let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
-        let outward = report
+        let formatter = FaultFormatter {
+            assignments: &assignments,
+            self_index,
+        };
+        let outbound = report
             .outbound
             .iter()
             .filter(|fault| !is_self_reported(fault.receiver(self_index)));
-        findings.extend(
-            FaultFormatter {
-                assignments: &assignments,
-                self_index,
-            }
-            .findings(&outward.cloned().collect()),
-        );
+        findings.extend(formatter.findings(&outbound.cloned().collect()));
         if channels.has_data_plane && has_unencrypted_network(channels, &assignments) {
-            findings.extend(
-                FaultFormatter {
-                    assignments: &assignments,
-                    self_index,
-                }
-                .unencrypted_warning(),
-            );
+            findings.extend(formatter.unencrypted_warning());
         }
     }
     findings.extend(overlaps(

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
 use skep_model::{PortConfig, Protocol, PublishMode};
-use skep_orchestrator::network::port_limit::is_dynamic;
+use skep_orchestrator::network::dynamic_ports::is_dynamic;
 
 /// Assigns a free port to each host-mode port that has no published number. Returns the value for the
 /// container's label `DYNAMIC_PORTS`, or `None` if no port was assigned.

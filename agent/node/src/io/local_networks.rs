@@ -53,7 +53,7 @@ pub async fn run(reporter: ConditionReporter) {
     let mut changes = match Links::watch() {
         Ok(changes) => changes,
         Err(error) => {
-            tracing::warn!(error = %chain(&error), "changes of this node's networks go unseen");
+            tracing::warn!(error = %chain(&error), "cannot watch this node's networks for changes");
             return;
         }
     };

@@ -1,6 +1,6 @@
 //! Notifies the managers when the labels or plugins of this node's Docker Engine change. Sets how often the
-//! node polls the Engine and looks for new volume drivers. `agent/docker/src/engine.rs` defines what is
-//! reported.
+//! node polls the Engine and checks for new volume drivers. `agent/docker/src/engine/info.rs` defines what
+//! is reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,11 +27,10 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
     let mut known_drivers = BTreeSet::new();
     loop {
         // This task holds a sender, so the channel stays open.
-        let is_up = description_rx.wait_for(Option::is_some).await.is_ok();
-        description_rx.mark_unchanged();
-        if !is_up {
+        if description_rx.wait_for(Option::is_some).await.is_err() {
             return;
         }
+        description_rx.mark_unchanged();
         if let Err(error) = watch_engine(&engine, &description, &mut description_rx, &mut known_drivers).await
         {
             tracing::debug!(error = %chain(&error), "describe this node");

@@ -155,7 +155,7 @@ async fn try_address(channels: &Channels, address: String) {
             add_manager(&channels.managers, manager.as_deref(), &address);
         }
         Err(error @ PingError::Unreachable { .. }) => {
-            tracing::debug!(error = %chain(&error), "look for the managers")
+            tracing::debug!(error = %chain(&error), "search for the managers")
         }
     }
 }

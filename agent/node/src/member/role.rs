@@ -196,13 +196,13 @@ impl Setup {
         renewal_delay(&claims, jitter).saturating_sub(used)
     }
 
-    async fn role_state(&self, due: bool) -> RoleState {
+    async fn role_state(&self, is_renewal_due: bool) -> RoleState {
         let running = self.running.lock().await;
         let identity = self.channels.identity.borrow().clone();
         RoleState {
             cert_raft_id: identity.raft_id,
             trust_digest: root_ca::digest(&identity.root_pem),
-            is_renewal_due: due,
+            is_renewal_due,
             raft_id: running.as_ref().map(|r| r.raft_id),
             is_raft_member: running.as_ref().is_some_and(RunningManager::is_member),
             stored_raft_id: self.stored_raft_id,
@@ -278,8 +278,8 @@ impl Setup {
         }
         let assigned = self.channels.desired.borrow().assignments.swarm.clone();
         let is_stale = assigned.is_some_and(|assigned| {
-            let role = assigned.raft_id != renewed.raft_id;
-            role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
+            let has_other_role = assigned.raft_id != renewed.raft_id;
+            has_other_role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
         });
         self.channels.identity.send_replace(renewed);
         self.save().await?;

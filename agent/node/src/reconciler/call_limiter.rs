@@ -63,7 +63,7 @@ impl CallLimiter {
     async fn permit(&self) -> OwnedSemaphorePermit {
         match self.permits.clone().acquire_owned().await {
             Ok(permit) => permit,
-            Err(_) => unreachable!("nobody closes the semaphore"),
+            Err(_) => unreachable!("the semaphore is never closed"),
         }
     }
 

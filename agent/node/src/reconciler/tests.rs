@@ -217,7 +217,7 @@ async fn failing_start_is_reported_and_retried() {
     node.assign("late", Assigned, Some(Fault::AddressIsTaken));
     sleep(SEVERAL_LIST_INTERVALS).await;
     let status = node.reaches("late", Starting, SHORT_TIMEOUT).await;
-    assert_eq!(status.err, worker::ADDRESS_IN_USE);
+    assert_eq!(status.err, worker::start_container::ADDRESS_IN_USE);
     let starts = node.engine.count("POST /containers/late/start");
     assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
     node.engine.script().faults.clear();

@@ -59,7 +59,7 @@ impl<'a> Sink<'a> {
             .dir
             .resolve(parent)
             .and_then(|parent| create_file(&parent, name, kind));
-        created.map_err(|errno| self.error("make", path, errno))
+        created.map_err(|errno| self.error("create", path, errno))
     }
 
     pub fn link(&self, path: &[u8], existing: &[u8]) -> Result<(), Error> {

@@ -56,7 +56,7 @@ impl SourceFile {
         if size <= self.entry.bytes_on_disk {
             return Ok(0);
         }
-        // Ask the file system for the holes. Disk usage does not reveal them, because a compressed file also
+        // Query the file system for the holes. Disk usage does not reveal them, because a compressed file also
         // uses fewer bytes than its size.
         let runs =
             data_ranges(&self.open()?, 0..size).map_err(self.dir.error("read", &self.relative_path))?;

@@ -53,7 +53,8 @@ pub fn sync_tree<'a>(replica: &mut Replica, tree: &'a Tree) -> TreeDiff<'a> {
             files[*parent].attributes = None;
         }
     }
-    (replica.names, replica.files) = (names, files);
+    replica.names = names;
+    replica.files = files;
     TreeDiff { changes, sources }
 }
 

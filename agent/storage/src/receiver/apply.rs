@@ -59,7 +59,7 @@ impl<'a> Target<'a> {
         match change {
             Body::Create(kind) => {
                 self.reserve(path, BYTES_PER_NAME)?;
-                self.change_name("make", path, |parent, name| create_file(parent, name, &kind))
+                self.change_name("create", path, |parent, name| create_file(parent, name, &kind))
             }
             Body::Link(existing) => {
                 self.reserve(path, BYTES_PER_NAME)?;

@@ -182,11 +182,12 @@ fn read_state(layout: &Layout) -> State {
 
 fn check_history(layout: &Layout) {
     let head = layout.head().unwrap();
-    let mut times = vec![head.status.oldest_at];
+    let recorded = head.status.times.unwrap();
+    let mut times = vec![recorded.oldest_at];
     for number in head.oldest..head.number {
         reach("history");
         times.push(layout.history_entry(number).unwrap().at);
     }
-    times.extend([head.status.changed_at, head.status.at]);
+    times.extend([recorded.changed_at, recorded.newest_at]);
     assert!(times.is_sorted(), "the history is out of order: {times:?}");
 }

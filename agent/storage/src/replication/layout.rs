@@ -18,12 +18,12 @@ use skep_common::{disk, if_found, remove_tree};
 use crate::core::index::{Id, Index, IndexDiff};
 use crate::error::Error;
 
-/// The status of a standby copy. Times are in nanoseconds since 1970, by the source's clock.
+/// The times of a standby copy's recovery points, in nanoseconds since 1970 by the source's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
-pub struct StandbyStatus {
-    /// The time of the newest recovery point. It is 0 until the first copy is complete.
+pub struct RecoveryTimes {
+    /// The time of the newest recovery point.
     #[prost(int64, tag = "1")]
-    pub at: i64,
+    pub newest_at: i64,
     /// When the data last changed. This is the time of the earliest recovery point whose data equals that of
     /// the newest recovery point.
     #[prost(int64, tag = "2")]
@@ -31,6 +31,14 @@ pub struct StandbyStatus {
     /// The time of the oldest recovery point in the history.
     #[prost(int64, tag = "3")]
     pub oldest_at: i64,
+}
+
+/// The status of a standby copy.
+#[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
+pub struct StandbyStatus {
+    /// `None` until the first copy is complete.
+    #[prost(message, optional, tag = "7")]
+    pub times: Option<RecoveryTimes>,
     /// The duration of the last freeze on the source.
     #[prost(uint32, tag = "4")]
     pub pause_ms: u32,
@@ -58,7 +66,7 @@ pub struct Head {
 
 impl Head {
     pub fn is_complete(&self) -> bool {
-        self.status.at != 0
+        self.status.times.is_some()
     }
 }
 

@@ -18,14 +18,14 @@ use crate::io::connection::Connection;
 use crate::options::Options;
 use crate::sender::PassStats;
 use crate::sender::pass::{Mode, Session, expect_response};
-use crate::sender::session_runner::Driver;
+use crate::sender::session_runner::SessionRunner;
 
 /// Replicates directories to [`run_standby`](super::run_standby) on another node. It may be idle for any
 /// length of time between rounds.
 ///
 /// A replicator cannot be used again after an error, or after one of its futures was dropped. It never
 /// modifies the directories.
-pub struct Replicator(Driver<SessionGroup>);
+pub struct Replicator(SessionRunner<SessionGroup>);
 
 struct SessionGroup {
     sessions: Vec<Session>,
@@ -42,25 +42,26 @@ impl Replicator {
         options: Options,
     ) -> Result<Self, Error> {
         let session = |dir| Session::new(dir, options, watch::Sender::default());
-        let dirs = SessionGroup {
+        let group = SessionGroup {
             sessions: dirs.into_iter().map(session).collect(),
             is_current: false,
         };
-        let mut driver = Driver::new(stream, dirs);
-        let receive_listings = |all: &mut SessionGroup, conn: &Connection| {
-            all.sessions
+        let mut runner = SessionRunner::new(stream, group);
+        let receive_listings = |group: &mut SessionGroup, conn: &Connection| {
+            group
+                .sessions
                 .iter_mut()
-                .try_for_each(|one| one.receive_listing(conn))
+                .try_for_each(|session| session.receive_listing(conn))
         };
-        driver.run(receive_listings).await?;
-        Ok(Self(driver))
+        runner.run(receive_listings).await?;
+        Ok(Self(runner))
     }
 
     /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the
     /// target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
     pub async fn catch_up(&mut self) -> Result<(PassStats, bool), Error> {
         let pass = self.0.catch_up(SessionGroup::live_pass).await?;
-        Ok((pass, self.0.run(|all, _| Ok(all.is_current)).await?))
+        Ok((pass, self.0.run(|group, _| Ok(group.is_current)).await?))
     }
 
     /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
@@ -69,10 +70,10 @@ impl Replicator {
     /// This normally reads the recently written data. If there is a lot of it and the file system supports
     /// reflinks, this takes a reflink snapshot instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
-        let capture = |all: &mut SessionGroup, conn: &Connection| {
+        let capture = |group: &mut SessionGroup, conn: &Connection| {
             conn.cork();
-            all.is_current = false;
-            match all.send_changes(conn, Mode::Frozen) {
+            group.is_current = false;
+            match group.send_changes(conn, Mode::Frozen) {
                 Err(error @ Error::StillWritten { .. }) => Ok(Err(error)),
                 other => other.map(Ok),
             }
@@ -83,15 +84,15 @@ impl Replicator {
     /// Sends the captured changes. With a `commit`, returns when the target has that recovery point on disk.
     /// Without one, the target keeps its last recovery point.
     pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
-        let end = move |all: &mut SessionGroup, conn: &Connection| {
+        let end = move |group: &mut SessionGroup, conn: &Connection| {
             conn.uncork()?;
-            all.for_each_session(conn, |session| session.send_snapshots(conn))?;
+            group.for_each_session(conn, |session| session.send_snapshots(conn))?;
             if commit.is_some() {
-                all.for_each_session(conn, |session| session.send_checksums(conn))?;
+                group.for_each_session(conn, |session| session.send_checksums(conn))?;
             }
             conn.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
             expect_response(conn, &Body::Synced(()))?;
-            all.is_current = commit.is_some();
+            group.is_current = commit.is_some();
             Ok(())
         };
         self.0.run(end).await
@@ -120,7 +121,8 @@ impl SessionGroup {
         let mut total = PassStats::default();
         self.for_each_session(conn, |session| {
             let pass = session.send_changes(conn, mode)?;
-            (total.read, total.sent) = (total.read + pass.read, total.sent + pass.sent);
+            total.read += pass.read;
+            total.sent += pass.sent;
             total.compared += pass.compared;
             total.mounts.extend(pass.mounts);
             Ok(())

@@ -26,7 +26,7 @@ use crate::options::Options;
 use crate::receiver::apply::Target;
 use crate::receiver::lock;
 use crate::sender::pass::Session;
-use crate::sender::session_runner::Driver;
+use crate::sender::session_runner::SessionRunner;
 
 /// Restores the last recovery point at or before `at` into the empty `dirs`, and returns when they are on
 /// disk. Dropping the future stops the work.
@@ -84,7 +84,7 @@ pub async fn send_back(
         });
         sent.and(remove(&outgoing))
     };
-    Driver::new(stream, Layout(location.to_path_buf()))
+    SessionRunner::new(stream, Layout(location.to_path_buf()))
         .run(send)
         .await
 }
@@ -140,7 +140,7 @@ impl Unpacker<'_> {
         dirs: &[(usize, PathBuf)],
     ) -> Result<State, Error> {
         let mut number = head.number;
-        let mut since = head.status.changed_at;
+        let mut since = head.status.times.ok_or(Error::NoRecoveryPoint)?.changed_at;
         let mut rolled_back = BTreeSet::new();
         while since > at && number > head.oldest {
             number -= 1;
@@ -149,7 +149,7 @@ impl Unpacker<'_> {
             index.apply(entry.reverse_diff);
             since = entry.at;
         }
-        if since > at || !head.is_complete() {
+        if since > at {
             return Err(Error::NoRecoveryPoint);
         }
         let names = dirs.iter().flat_map(|(number, _)| index.dir_entries(*number));

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 use self::history::History;
 use super::journal::Journal;
-use super::layout::{Head, Layout, StandbyStatus, content_path, remove};
+use super::layout::{Head, Layout, RecoveryTimes, StandbyStatus, content_path, remove};
 use crate::core::entry::{Kind, name_memory};
 use crate::core::index::{self, File, Id, Index};
 use crate::core::recovery_point_time::commit_time;
@@ -228,18 +228,22 @@ impl<'a> Store<'a> {
         if commit.at <= 0 {
             return Err(Error::Protocol("its time is out of range"));
         }
-        commit.at = commit_time(commit.at, self.head.status.at, history::now_ns());
-        if commit.at < self.head.status.at {
-            tracing::warn!("a standby copy has timestamps in the future; correcting them");
-            self.history.clamp_times(&mut self.head, commit.at)?;
+        if let Some(previous) = self.head.status.times {
+            commit.at = commit_time(commit.at, previous.newest_at, history::now_ns());
+            if commit.at < previous.newest_at {
+                tracing::warn!("a standby copy has timestamps in the future; correcting them");
+                self.history.clamp_times(&mut self.head, commit.at)?;
+            }
         }
         self.end_pass()?;
-        let has_changed = self.redo.is_some() || self.index != self.committed;
+        let has_changed = !self.head.is_complete() || self.redo.is_some() || self.index != self.committed;
         let mut head = match has_changed {
             true => self.prepare(commit)?,
             false => self.head,
         };
-        head.status.at = commit.at;
+        if let Some(times) = &mut head.status.times {
+            times.newest_at = commit.at;
+        }
         self.layout.write_head(&head)?;
         self.head = head;
         if has_changed {
@@ -265,14 +269,28 @@ impl<'a> Store<'a> {
             last_id: self.last_id,
             ..self.head
         };
-        if self.head.is_complete() && undo_fits {
-            head.status.history_bytes +=
-                self.history
-                    .add(&self.head, &self.committed, &self.index, overwritten)?;
-        } else {
-            (head.oldest, head.status.oldest_at) = (head.number, commit.at);
-        }
-        (head.status.changed_at, head.status.pause_ms) = (commit.at, commit.pause_ms);
+        let oldest_at = match self.head.status.times {
+            Some(times) if undo_fits => {
+                head.status.history_bytes += self.history.add(
+                    self.head.number,
+                    times.changed_at,
+                    &self.committed,
+                    &self.index,
+                    overwritten,
+                )?;
+                times.oldest_at
+            }
+            _ => {
+                head.oldest = head.number;
+                commit.at
+            }
+        };
+        head.status.times = Some(RecoveryTimes {
+            newest_at: commit.at,
+            changed_at: commit.at,
+            oldest_at,
+        });
+        head.status.pause_ms = commit.pause_ms;
         head.status.bytes = self.index.bytes();
         self.layout.write_index(head.number, &self.index)?;
         Ok(head)
@@ -304,8 +322,9 @@ impl<'a> Store<'a> {
     /// again.
     pub fn close(self) -> Result<(), Error> {
         // Read the head from disk, because a failed commit may still have replaced it.
-        if self.layout.head()?.is_complete() {
-            return remove(&self.layout.numbered("redo", self.layout.head()?.number + 1));
+        let stored = self.layout.head()?;
+        if stored.is_complete() {
+            return remove(&self.layout.numbered("redo", stored.number + 1));
         }
         let number = self.head.number + 1;
         let last_id = self.last_id;
@@ -336,11 +355,9 @@ impl<'a> Store<'a> {
             let spare = disk_space_of(self.files)?.available(self.options.keep_free);
             self.allowance = spare.min(SPACE_CHECK_BYTES.max(bytes));
         }
-        let path = || "the copy".to_string();
-        self.allowance = self
-            .allowance
-            .checked_sub(bytes)
-            .ok_or_else(|| Error::DiskFull { path: path() })?;
+        self.allowance = self.allowance.checked_sub(bytes).ok_or_else(|| Error::DiskFull {
+            path: "the copy".to_string(),
+        })?;
         Ok(())
     }
 

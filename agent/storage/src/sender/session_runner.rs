@@ -12,15 +12,15 @@ use crate::io::connection::{self, Connection, IoTask, run_blocking};
 const SHORT_PASS_THRESHOLD: Duration = Duration::from_millis(500);
 const MAX_PASSES: usize = 6;
 
-/// Runs the steps of a session. A driver cannot be used again after an error, or after one of its futures was
-/// dropped. Dropping the driver stops its work.
-pub struct Driver<S> {
+/// Runs the steps of a session. A runner cannot be used again after an error, or after one of its futures was
+/// dropped. Dropping the runner stops its work.
+pub struct SessionRunner<S> {
     /// The connection and the session. `None` while a thread uses them, and after a failure.
     state: Option<(Connection, S)>,
     io_task: IoTask,
 }
 
-impl<S: Send + 'static> Driver<S> {
+impl<S: Send + 'static> SessionRunner<S> {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static, session: S) -> Self {
         let (conn, io_task) = connection::connect(stream);
         let state = Some((conn, session));

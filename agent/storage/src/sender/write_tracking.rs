@@ -49,7 +49,8 @@ impl WriteTracker {
     pub fn take_changes(&mut self, dir: &RootDir) -> Changes {
         if let Err(error) = self.update_watch(dir) {
             tracing::info!(error = %chain(&error), "the kernel's tracer cannot be used, so a copy reads each changed file completely");
-            (self.watch, self.has_failed) = (None, true);
+            self.watch = None;
+            self.has_failed = true;
         }
         self.watch
             .as_ref()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use skep_storage::replication::{
-    Commit, Replicator, StandbyStatus, read_status, run_standby, send_back, unpack,
+    Commit, RecoveryTimes, Replicator, read_status, run_standby, send_back, unpack,
 };
 use skep_storage::{Error, Options, receive};
 use tokio::sync::watch;
@@ -61,6 +61,10 @@ impl Pair {
         drop(self.replicator);
         self.standby.await.unwrap()
     }
+}
+
+fn recovery_times(disk: &Disk) -> RecoveryTimes {
+    read_status(&disk.target).unwrap().times.unwrap()
 }
 
 fn commit(at: i64) -> Option<Commit> {
@@ -128,7 +132,8 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
                 assert!(result.err().is_none_or(|error| error.is_transient()));
                 broken.end().await;
             }
-            recovery_points.extend(Some(at).filter(|at| read_status(&disk.target).unwrap().at == *at));
+            let times = read_status(&disk.target).unwrap().times;
+            recovery_points.extend(times.map(|times| times.newest_at).filter(|newest| *newest == at));
             pair = Pair::start(disk).await;
             continue;
         }
@@ -240,13 +245,9 @@ async fn idle_data_needs_no_freeze_and_no_history() {
     let (pass, is_current) = pair.replicator.catch_up().await.unwrap();
     assert_eq!((pass.read, is_current), (0, true));
     pair.replicator.end_round(commit(2)).await.unwrap();
-    let StandbyStatus {
-        at,
-        changed_at,
-        history_bytes,
-        ..
-    } = read_status(&disk.target).unwrap();
-    assert_eq!((at, changed_at, history_bytes), (2, 1, 0));
+    let times = recovery_times(&disk);
+    let history_bytes = read_status(&disk.target).unwrap().history_bytes;
+    assert_eq!((times.newest_at, times.changed_at, history_bytes), (2, 1, 0));
     sh(&disk.source, "chmod 600 two/table");
     assert!(!pair.replicator.catch_up().await.unwrap().1);
 }
@@ -313,7 +314,7 @@ async fn history_is_pruned_by_age_and_space_except_last_recovery_point() {
         write(&disk, 4);
     }
     pair.end().await;
-    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 1);
+    assert_eq!(recovery_times(&disk).oldest_at, 1);
 
     save_expected(&disk, 4);
     let brief = Options {
@@ -323,12 +324,8 @@ async fn history_is_pruned_by_age_and_space_except_last_recovery_point() {
     let mut pair = Pair::with(&disk, brief, u64::MAX).await.unwrap();
     pair.round(4).await.unwrap();
     pair.end().await;
-    let StandbyStatus {
-        oldest_at,
-        history_bytes,
-        ..
-    } = read_status(&disk.target).unwrap();
-    assert_eq!((oldest_at, history_bytes), (4, 0));
+    let held = read_status(&disk.target).unwrap();
+    assert_eq!((held.times.unwrap().oldest_at, held.history_bytes), (4, 0));
     assert_eq!(
         sh(&disk.target, "ls -x; ls files | wc -l"),
         "files  head  index-4\n2\n"
@@ -351,7 +348,7 @@ async fn history_is_pruned_by_age_and_space_except_last_recovery_point() {
         "{error}"
     );
     pair.end().await;
-    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 5);
+    assert_eq!(recovery_times(&disk).oldest_at, 5);
     assert_recovery_point(&disk, &disk.target, NEWEST, 5).await;
 }
 
@@ -392,7 +389,7 @@ async fn a_damaged_history_costs_only_the_earlier_recovery_points() {
     pair.end().await;
     sh(&disk.target, "echo x >>past-2");
     Pair::start(&disk).await.end().await;
-    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 3);
+    assert_eq!(recovery_times(&disk).oldest_at, 3);
     assert_recovery_point(&disk, &disk.target, 3, 3).await;
 }
 
@@ -458,7 +455,7 @@ async fn zeros_that_do_not_fit_are_refused_before_the_commit() {
     let error = pair.round(2).await.unwrap_err();
     assert!(error.to_string().contains("disk is full"), "{error}");
     pair.end().await;
-    assert_eq!(read_status(&disk.target).unwrap().at, 1);
+    assert_eq!(recovery_times(&disk).newest_at, 1);
     assert_recovery_point(&disk, &disk.target, NEWEST, 1).await;
 }
 
@@ -476,7 +473,7 @@ async fn an_undo_journal_that_does_not_fit_ends_the_history() {
     pair.round(3).await.unwrap();
     pair.end().await;
     let held = read_status(&disk.target).unwrap();
-    assert_eq!((held.oldest_at, held.history_bytes), (3, 0));
+    assert_eq!((held.times.unwrap().oldest_at, held.history_bytes), (3, 0));
     assert_eq!(
         sh(&disk.target, "ls -x; ls files | wc -l"),
         "files  head  index-3\n1\n"
@@ -510,8 +507,8 @@ async fn a_clock_that_was_ahead_does_not_block_the_copy() {
     }
     pair.replicator.end_round(commit(20)).await.unwrap();
     pair.end().await;
-    let held = read_status(&disk.target).unwrap();
-    assert_eq!((held.oldest_at, held.changed_at, held.at), (10, 20, 20));
+    let times = recovery_times(&disk);
+    assert_eq!((times.oldest_at, times.changed_at, times.newest_at), (10, 20, 20));
     assert_recovery_point(&disk, &disk.target, 19, 10).await;
     assert_recovery_point(&disk, &disk.target, 20, NEWEST - 1).await;
 }

@@ -2,12 +2,11 @@
 //! report to the managers.
 
 use serde::de::DeserializeOwned;
-use skep_manager::Clock;
 use skep_model::{ReportVolumeJob, VolumeJobAssignment};
 use tokio::sync::watch;
 
-use super::client::{Work, run_worker};
 use super::scratch::Scratch;
+use super::worker_client::{Work, run_worker};
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::freezer::Freezer;
@@ -16,7 +15,6 @@ use crate::local::data_dirs::Store;
 pub struct Job {
     pub store: Store,
     pub context: NodeContext,
-    pub clock: Clock,
     pub freezer: Freezer,
     pub scratch: Scratch,
     pub assignment: watch::Receiver<VolumeJobAssignment>,
@@ -30,7 +28,6 @@ impl Job {
         Job {
             store: Store::new(context),
             context: context.clone(),
-            clock: context.clock.clone(),
             freezer: Freezer::new(context),
             scratch: Scratch::for_job(&context.state_dir, &job.id),
             assignment,

@@ -16,12 +16,13 @@ use skep_model::{ReportVolumeJob, VolumeJobAssignment, VolumeJobPhase};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::client::Work;
 use super::job::Job;
 use super::scratch::ensure_no_symlink_mounts;
-use crate::error::{VolumeError, until};
+use super::worker_client::Work;
+use crate::error::VolumeError;
 use crate::local::paths::{RetainReason, VolumePaths, exists, rename};
 use crate::replication::rounds;
+use crate::task_set::until;
 
 const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 

@@ -18,8 +18,8 @@ use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::VolumeDir;
 use tokio::time::{Instant, sleep};
 
-use super::client::Work;
 use super::job::Job;
+use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::local::path_safety::has_symlink_component;
 

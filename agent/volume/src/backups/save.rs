@@ -16,12 +16,13 @@ use skep_storage::{Error, Options, Progress};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::client::Work;
 use super::job::Job;
-use crate::error::{VolumeError, ensure_complete};
+use super::worker_client::Work;
+use crate::error::VolumeError;
 use crate::freezer::freezer_files_of;
 use crate::local::paths::transfer_path;
 use crate::local::verify::{record_backup, verify};
+use crate::passes::{catch_up, ensure_complete};
 use crate::process::TRANSFER;
 
 /// How long a backup may freeze the containers, unless the label `skep.volume.pause` is set.
@@ -81,10 +82,8 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let backup: Backup = job.work(Work::Save { backup, dirs }).await?;
     job.report
         .send_modify(|report| report.status.backup.clone_from(&backup.id));
-    let (id, [size, added]) = (
-        backup.short_id(),
-        [backup.bytes, backup.added_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20)),
-    );
+    let id = backup.short_id();
+    let [size, added] = [backup.bytes, backup.added_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
     dumped.map_err(|error| {
         VolumeError::permanent(format!(
             "backup {id} was stored, but without a new dump: {}",
@@ -179,8 +178,8 @@ async fn copy(
     let mut receivers = Vec::new();
     let mut counters = Vec::new();
     for ((volume, live), dir) in volumes.iter().zip(dirs) {
-        let ((near, far), (progress, counter)) =
-            (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let (progress, counter) = watch::channel(Progress::default());
         let source_dir = in_place(|| transfer_path(volume, live))?;
         starts.push(TRANSFER.start_sender(near, source_dir, options, progress));
         receivers.push(TRANSFER.receive(far, dir.dir.clone(), options));
@@ -188,13 +187,7 @@ async fn copy(
     }
     let sending = async {
         let mut senders = try_join_all(starts).await?;
-        let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
-        ensure_complete(&try_join_all(passes).await?)?;
-        // Run one more pass, because a small volume may have changed while a large one was copied.
-        if senders.len() > 1 {
-            let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
-            try_join_all(passes).await?;
-        }
+        catch_up(&mut senders).await?;
         last_pass(job, volumes, senders).await
     };
     let counting = async {
@@ -243,7 +236,7 @@ async fn last_pass(
             passes => ensure_complete(&passes?),
         }
     };
-    let at = job.clock.now();
+    let at = job.context.clock.now();
     if freezer_files.is_empty() {
         return pass.await.map(|()| (at, None));
     }

@@ -103,11 +103,7 @@ impl Scratch {
         })
         .on_file("write", &self.manifest)?;
         let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
-            // Use `fs::create_dir_all` for the parents, so that they get the default mode.
-            // `disk::create_dir_all` would make them accessible only to root.
-            let parent = paths.work.parent().unwrap_or(&paths.work);
-            fs::create_dir_all(parent).on_file("create", parent)?;
-            disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
+            paths.create_incoming_dir()?;
             let dir = transfer_path(volume, &paths.incoming_dir())?;
             let volume = volume.clone();
             Ok(VolumeDir { volume, dir })

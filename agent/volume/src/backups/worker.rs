@@ -1,4 +1,5 @@
-//! `skep volume work`: the process that reads and writes the repository for the agent. `client.rs` starts it.
+//! `skep volume work`: the process that reads and writes the repository for the agent. `worker_client.rs`
+//! starts it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,8 +15,8 @@ use skep_storage::{Error, Options};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::client::{Work, WorkRequest};
 use super::s3::S3;
+use super::worker_client::{Work, WorkRequest};
 
 /// How often progress is reported. Each report becomes an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

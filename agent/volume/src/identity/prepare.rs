@@ -21,12 +21,12 @@ use skep_model::{
     VolumeJobPhase, VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
-use skep_orchestrator::volume_data::records::disk_state::{Step, step};
+use skep_orchestrator::volume_data::records::verify_on_node::{Step, step};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 
-use crate::backups::client::{Work, run_worker};
 use crate::backups::scratch::{Scratch, ensure_no_symlink_mounts};
+use crate::backups::worker_client::{Work, run_worker};
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::local::paths::{RetainReason, rename};

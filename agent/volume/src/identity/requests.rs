@@ -28,8 +28,9 @@ pub struct VolumeDescription {
     pub backup: Option<BackupRef>,
 }
 
+/// Stores the user's choice of data for a volume.
 #[derive(Serialize, Deserialize)]
-pub struct ChooseRequest {
+pub struct ChooseVolume {
     pub id: VolumeId,
     /// See [`VolumeDescription::generation`].
     pub generation: u64,
@@ -72,13 +73,13 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 /// # Errors
 /// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for
 /// users.
-pub fn choose(state: &ClusterState, request: ChooseRequest) -> anyhow::Result<Change> {
+pub fn choose(state: &ClusterState, request: &ChooseVolume) -> anyhow::Result<Change> {
     let record = data_choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(
         record.generation == request.generation,
         "volume {} has changed: run the command again",
         record.name
     );
-    data_choice::change(state, record, request.choice, object_id(rand::random()))
+    data_choice::change(state, record, request.choice.clone(), object_id(rand::random()))
         .map_err(|text| anyhow!(text))
 }

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::config::WatchdogConfig;
-use crate::error::{VolumeError, until};
+use crate::error::VolumeError;
+use crate::task_set::until;
 
 /// The period of each loop while the node has a lease.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,15 +24,8 @@ use crate::error::VolumeError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-
-/// The file in which this witness stores its failover votes.
-pub struct VoteFile(PathBuf);
-
-impl VoteFile {
-    pub fn new(state_dir: &Path) -> VoteFile {
-        VoteFile(state_dir.join("leases-voted.json"))
-    }
-}
+/// The file in the state directory that stores the failover votes of this witness.
+const VOTE_FILE: &str = "leases-voted.json";
 
 fn witnessed(assignments: &Assignments) -> impl Iterator<Item = &LeaseAssignment> {
     assignments
@@ -42,7 +34,7 @@ fn witnessed(assignments: &Assignments) -> impl Iterator<Item = &LeaseAssignment
         .filter(|assignment| assignment.is_witness())
 }
 
-pub async fn run(context: &NodeContext, votes: VoteFile) {
+pub async fn run(context: &NodeContext) {
     let mut desired = context.desired.clone();
     // `wait_for` succeeds on a closed channel if the last value matches. `has_changed` fails on it.
     while desired
@@ -52,7 +44,7 @@ pub async fn run(context: &NodeContext, votes: VoteFile) {
         && desired.has_changed().is_ok()
     {
         let served = tokio::select! {
-            served = serve(context, &votes) => served,
+            served = serve(context) => served,
             () = async { drop(desired.wait_for(|desired_state| witnessed(&desired_state.assignments).next().is_none()).await) } => Ok(()),
         };
         if let Err(error) = served {
@@ -66,14 +58,14 @@ pub async fn run(context: &NodeContext, votes: VoteFile) {
 }
 
 /// Runs the witness. Loads the stored votes first, because a witness must not respond without them.
-async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
-    let path = votes.0.clone();
+async fn serve(context: &NodeContext) -> anyhow::Result<()> {
+    let path = context.state_dir.join(VOTE_FILE);
     let stored: Epochs = blocking(move || read(&path)).await?;
     let socket = bind(context.address.parse()?).await?;
     let start = Instant::now();
     let witness = Mutex::new(Witness::new(context.node_id.to_string(), stored.clone()));
     let store = |epochs: Epochs| {
-        let path = votes.0.clone();
+        let path = context.state_dir.join(VOTE_FILE);
         context
             .writes
             .track_future(blocking(move || Ok(write(&path, &epochs)?)))

@@ -232,11 +232,7 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &assignment.id, number);
         in_place(|| {
-            // Use `fs::create_dir_all` for the parents, so that they get the default mode.
-            // `disk::create_dir_all` would make them accessible only to root.
-            let parent = paths.work.parent().unwrap_or(&paths.work);
-            fs::create_dir_all(parent).on_file("create", parent)?;
-            disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
+            paths.create_incoming_dir()?;
             if is_new {
                 disk::replace(&paths.created_marker(), b"").on_file("write", paths.created_marker())?;
             }

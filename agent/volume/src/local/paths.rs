@@ -66,6 +66,15 @@ impl VolumePaths {
         self.work.join("data")
     }
 
+    /// Creates [`VolumePaths::incoming_dir`] and its missing parents.
+    pub fn create_incoming_dir(&self) -> Result<(), FileError> {
+        // Use `fs::create_dir_all` for the parents, so that they get the default mode. `disk::create_dir_all`
+        // would make them accessible only to root.
+        let parent = self.work.parent().unwrap_or(&self.work);
+        fs::create_dir_all(parent).on_file("create", parent)?;
+        disk::create_dir_all(&self.incoming_dir()).on_file("create", self.incoming_dir())
+    }
+
     /// The path of the marker file that is written once all volumes of the move have been received.
     pub fn complete_marker(&self) -> PathBuf {
         self.work.join("complete")

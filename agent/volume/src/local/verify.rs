@@ -1,5 +1,5 @@
 //! Compares a volume on this node with what the managers expect, and marks its data. The rules are in
-//! `control/orchestrator/src/volume_data/records/disk_state.rs`.
+//! `control/orchestrator/src/volume_data/records/verify_on_node.rs`.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use skep_common::FileError;
 use skep_common::blocking::blocking;
 use skep_model::{VolumeAssignment, VolumeMarker};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
-use skep_orchestrator::volume_data::records::disk_state::{DiskState, Step, step};
+use skep_orchestrator::volume_data::records::verify_on_node::{DiskState, Step, step};
 
 use super::marker;
 use crate::context::NodeContext;

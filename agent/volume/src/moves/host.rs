@@ -19,10 +19,11 @@ use tokio::sync::{mpsc, watch};
 use super::source::Source;
 use super::target::Target;
 use crate::context::NodeContext;
-use crate::error::{VolumeError, ensure_complete};
+use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::local::paths::{VolumePaths, exists, transfer_path};
 use crate::local::verify::verify;
+use crate::passes::{catch_up, ensure_complete};
 use crate::process::TRANSFER;
 use crate::replication::store::StandbyStore;
 use crate::transport::connection::{self, Connection, Handshake};
@@ -48,18 +49,16 @@ struct SessionProgress {
 
 impl Host {
     pub fn new(
-        store: Store,
         context: NodeContext,
         listener: Listener,
         assignment: watch::Receiver<MoveAssignment>,
     ) -> Host {
-        let session_progress = Mutex::default();
         Host {
-            store,
+            store: Store::new(&context),
             context,
             listener,
             assignment,
-            session_progress,
+            session_progress: Mutex::default(),
         }
     }
 
@@ -119,14 +118,7 @@ impl Source for Host {
     }
 
     async fn catch_up(&self, senders: &mut Vec<Sender>) -> Result<(), VolumeError> {
-        let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
-        ensure_complete(&try_join_all(passes).await?)?;
-        // A small volume may have changed while a large one was copied.
-        if senders.len() > 1 {
-            let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
-            try_join_all(passes).await?;
-        }
-        Ok(())
+        catch_up(senders).await
     }
 
     async fn wait_disconnected(&self, senders: &mut Vec<Sender>) -> VolumeError {

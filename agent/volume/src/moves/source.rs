@@ -9,7 +9,9 @@ use skep_model::{MoveAssignment, MovePhase, MoveStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
+use super::shared_steps::{clean_up, until_decided};
+use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError};
+use crate::task_set::until;
 
 /// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks
 /// stopped forever.

@@ -10,7 +10,9 @@ use skep_model::{MoveAssignment, MovePhase, MoveStatus, ReplicationId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
+use super::shared_steps::{clean_up, until_decided};
+use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError};
+use crate::task_set::until;
 
 /// The I/O operations of the target node.
 #[async_trait]

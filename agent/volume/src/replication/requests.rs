@@ -3,38 +3,12 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
 use skep_orchestrator::volume_data::local_volumes;
-
-/// A replication request.
-#[derive(Serialize, Deserialize)]
-pub enum Request {
-    /// Returns an [`Overview`].
-    List,
-    /// Sets the interval in nanoseconds; 0 turns replication off.
-    SetInterval(Nanos),
-    /// Sets the swarm's label `skep.volume.replication-nodes`.
-    SetNodes(String),
-    /// Returns a [`FailoverProposal`] for each group of volumes.
-    ProposeFailover {
-        volume: Option<String>,
-        from: Option<String>,
-    },
-    /// Starts the confirmed failovers, and returns the ids of their moves.
-    StartFailover(Vec<FailoverProposal>),
-    /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no
-    /// backup can be closer to `at`.
-    Nearest {
-        node_id: NodeId,
-        volume: String,
-        at: Timestamp,
-    },
-}
 
 #[derive(Serialize, Deserialize)]
 pub struct Overview {
@@ -84,36 +58,7 @@ pub struct NearestRecoveryPoint {
     pub volumes: Vec<String>,
 }
 
-/// Returns the response, and the change that must be committed before the response is valid.
-///
-/// # Errors
-/// Fails if the request is invalid. The message is meant for users.
-pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<(Value, Option<Change>)> {
-    Ok(match request {
-        Request::List => (json!(list(state)), None),
-        Request::SetInterval(interval) => (
-            Value::Null,
-            Some(Change::SetReplicationInterval(SetReplicationInterval {
-                interval,
-            })),
-        ),
-        Request::SetNodes(text) => (Value::Null, Some(set_nodes(state, text)?)),
-        Request::ProposeFailover { volume, from } => (json!(propose(state, volume, from.as_deref())?), None),
-        Request::StartFailover(confirmed) => {
-            let moves = confirmed
-                .iter()
-                .map(|proposal| confirm_failover(state, proposal))
-                .collect::<anyhow::Result<Vec<_>>>()?;
-            let ids: Vec<&MoveId> = moves.iter().map(|volume_move| &volume_move.id).collect();
-            (json!(ids), Some(Change::StartMoves(StartMoves { moves })))
-        }
-        Request::Nearest { node_id, volume, at } => {
-            (json!(nearest_recovery_point(state, &node_id, volume, at)), None)
-        }
-    })
-}
-
-fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
+pub(crate) fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
     labels::parse_nodes(&text).map_err(|reason| anyhow!("invalid --nodes {text}: {reason}"))?;
     let cluster = state.cluster.as_ref().context("the swarm is not initialized")?;
     let mut spec = cluster.spec.clone();
@@ -125,7 +70,7 @@ fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
     }))
 }
 
-fn list(state: &ClusterState) -> Overview {
+pub(crate) fn list(state: &ClusterState) -> Overview {
     let groups = policy::all_groups(state);
     let row = |replication: &VolumeReplication| {
         let group = groups
@@ -190,7 +135,7 @@ fn list(state: &ClusterState) -> Overview {
     }
 }
 
-fn propose(
+pub(crate) fn propose_failover(
     state: &ClusterState,
     volume: Option<String>,
     from: Option<&str>,
@@ -266,7 +211,10 @@ fn propose(
 
 /// Checks a failover proposal again and returns its move. The user may have taken a while to confirm the
 /// proposal.
-fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyhow::Result<VolumeMove> {
+pub(crate) fn confirm_failover(
+    state: &ClusterState,
+    confirmed: &FailoverProposal,
+) -> anyhow::Result<VolumeMove> {
     let planned =
         failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;
     let (_, at) = confirmed.standby.as_ref().ok().context("there is no standby")?;
@@ -282,7 +230,7 @@ fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyho
     })
 }
 
-fn nearest_recovery_point(
+pub(crate) fn nearest_recovery_point(
     state: &ClusterState,
     node_id: &NodeId,
     volume: String,
@@ -295,13 +243,13 @@ fn nearest_recovery_point(
             .recovery_points
             .iter()
             .rfind(|recovery_point| **recovery_point <= at)?;
-        let is_nearest =
-            at <= replication.standby.at || saved_at.is_none_or(|at| at <= replication.standby.at);
+        let newest_at = replication.newest_at()?;
+        let is_nearest = at <= newest_at || saved_at.is_none_or(|at| at <= newest_at);
         (is_nearest && state.may_run(&replication.to)).then(|| NearestRecoveryPoint {
             recovery_point: RecoveryPoint {
                 replication_id: replication.id.clone(),
-                // The managers cap `standby.at` at their own clock, which may lag behind the source's.
-                at: at.min(replication.standby.at).max(found),
+                // The managers cap `newest_at` at their own clock, which may lag behind the source's.
+                at: at.min(newest_at).max(found),
             },
             known_at: found,
             standby: state.name_of_node(&replication.to).to_string(),

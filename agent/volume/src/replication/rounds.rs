@@ -7,7 +7,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_common::blocking::in_place;
 use skep_docker::engine::backups::hidden_volume;
-use skep_manager::Clock;
 use skep_model::{RecoveryPoint, ReplicationAssignment, VolumeMarker};
 use skep_orchestrator::volume::replication::labels::MAX_PAUSE;
 use skep_storage::Options;
@@ -18,18 +17,18 @@ use tokio::sync::watch;
 
 use super::source::{RoundOutcome, Source};
 use crate::context::NodeContext;
-use crate::error::{VolumeError, ensure_complete};
+use crate::error::VolumeError;
 use crate::freezer::{Freezer, freezer_files_of};
 use crate::local::data_dirs::Store;
 use crate::local::paths::transfer_path;
 use crate::local::verify::verify;
+use crate::passes::ensure_complete;
 use crate::process::TRANSFER;
 use crate::transport::connection::{Handshake, VolumeDescriptor, dial};
 
 pub struct RoundRunner {
     store: Store,
     context: NodeContext,
-    clock: Clock,
     freezer: Freezer,
     assignment: watch::Receiver<ReplicationAssignment>,
 }
@@ -49,7 +48,6 @@ impl RoundRunner {
         RoundRunner {
             store: Store::new(context),
             context: context.clone(),
-            clock: context.clock.clone(),
             freezer: Freezer::new(context),
             assignment,
         }
@@ -83,7 +81,7 @@ impl RoundRunner {
         let mut at = 0;
         let mut captured = None;
         let work = async {
-            at = self.clock.now();
+            at = self.context.clock.now();
             captured = Some(capture.as_mut().await);
             Ok(())
         };
@@ -164,7 +162,7 @@ impl Source for RoundRunner {
     }
 
     async fn run_round(&self, session: &mut Session) -> Result<RoundOutcome, VolumeError> {
-        let at = self.clock.now();
+        let at = self.context.clock.now();
         let pause_ms = session.pause_ms;
         let (pass, is_current) = session.replicator.catch_up().await?;
         ensure_complete(&[pass])?;

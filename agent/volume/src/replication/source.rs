@@ -12,7 +12,8 @@ use skep_model::{ReplicationAssignment, ReplicationStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::error::{VolumeError, until};
+use crate::error::VolumeError;
+use crate::task_set::until;
 
 /// The initial and the maximum delay before reconnecting. `TRANSIENT_BACKOFF` applies after a transient
 /// error, and `PERMANENT_BACKOFF` after a permanent one.

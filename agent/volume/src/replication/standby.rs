@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use skep_common::watch_channel::publish;
-use skep_model::{ReplicationAssignment, ReplicationStatus};
+use skep_model::{RecoveryTimes, ReplicationAssignment, ReplicationStatus};
 use skep_storage::replication::StandbyStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::store::StandbyStore;
-use crate::error::{RETRY_TIMEOUT, VolumeError, until};
+use crate::error::{RETRY_TIMEOUT, VolumeError};
 use crate::process::TRANSFER;
+use crate::task_set::until;
 use crate::transport::listener::{AcceptedConnection, Listener};
 
 /// How often an initial sync reports its progress. Each report is an entry in the Raft log.
@@ -110,7 +111,7 @@ async fn serve(
         {
             Err(skep_storage::Error::Peer { text, .. }) => Err(VolumeError::transient(text)),
             Err(error @ skep_storage::Error::DiskFull { .. })
-                if standby_store.load_state(&assignment.id).await?.at == 0 =>
+                if standby_store.load_state(&assignment.id).await?.times.is_none() =>
             {
                 standby_store.discard(&assignment.id).await?;
                 state.send_replace(StandbyStatus::default());
@@ -129,8 +130,9 @@ async fn publish_status(
 ) {
     loop {
         let (current, previous) = (*state.borrow_and_update(), status.borrow().clone());
-        let has_advanced =
-            previous.port.is_none() || current.at > previous.at || current.bytes > previous.bytes;
+        let has_newer_point =
+            current.times.map(|times| times.newest_at) > previous.times.map(|times| times.newest_at);
+        let has_advanced = previous.port.is_none() || has_newer_point || current.bytes > previous.bytes;
         let reported = ReplicationStatus {
             error: if has_advanced {
                 String::new()
@@ -139,15 +141,17 @@ async fn publish_status(
             },
             is_relayed: false,
             port: Some(port.into()),
-            at: current.at,
-            changed_at: current.changed_at,
-            oldest_at: current.oldest_at,
+            times: current.times.map(|times| RecoveryTimes {
+                newest_at: times.newest_at,
+                changed_at: times.changed_at,
+                oldest_at: times.oldest_at,
+            }),
             pause_ms: current.pause_ms,
             bytes: current.bytes,
             history_bytes: current.history_bytes,
         };
         publish(status, reported);
-        if current.at == 0 {
+        if current.times.is_none() {
             sleep(PROGRESS_INTERVAL).await;
         }
         if state.changed().await.is_err() {
@@ -210,7 +214,7 @@ mod tests {
             held.send_modify(|_| {});
             log.at(10).await;
             assert_eq!(status.borrow().error, "full");
-            held.send_modify(|held| held.at = 1);
+            held.send_modify(|held| held.times.get_or_insert_default().newest_at = 1);
             log.at(11).await;
             assert_eq!(status.borrow().error, "");
         };

@@ -5,7 +5,7 @@
 //! | path | what it holds |
 //! |---|---|
 //! | `copy/` | the copy itself (`agent/storage/src/replication/layout.rs`) |
-//! | `handshake` | what the source has said about the volumes |
+//! | `handshake` | the source's description of the volumes |
 //! | `generation` | the swarm's generation at the last session |
 
 use std::collections::BTreeSet;
@@ -83,7 +83,7 @@ impl StandbyStore {
                 .max(defaults.keep_free);
             let needed = handshake.bytes.saturating_sub(state.bytes);
             let spare = disk_space.available(keep_free);
-            if state.at == 0 && needed > spare {
+            if state.times.is_none() && needed > spare {
                 let [needed, spare] = [needed, spare].map(|bytes| bytes >> 20);
                 return Err(VolumeError::permanent(format!(
                     "not enough disk space: the standby copy needs {needed} MiB, and {spare} MiB may be used"

@@ -46,7 +46,7 @@ pub struct Handshake {
     /// All volumes of a replication. Empty for a move.
     #[prost(message, repeated, tag = "5")]
     pub volumes: Vec<VolumeDescriptor>,
-    /// If set, the source asks its standby node to send the volume back as it was at this recovery point.
+    /// If set, the standby node sends the volume back to the source, as it was at this recovery point.
     #[prost(int64, optional, tag = "6")]
     pub recovery_point: Option<i64>,
     /// The total disk space of a replication's volumes, in bytes.
@@ -138,7 +138,7 @@ impl Connection {
         Ok(Connection { handshake, stream })
     }
 
-    /// Tells the source that the target is ready for the volume.
+    /// Responds to the handshake, which signals that the target is ready for the volume.
     pub async fn accept(mut self) -> Result<ByteStream, VolumeError> {
         let broken = |error: io::Error| VolumeError::transient(format!("the connection broke: {error}"));
         self.stream.write_u8(0).await.map_err(broken)?;

@@ -158,7 +158,7 @@ async fn admit(incoming: Incoming, context: NodeContext, waiters: Waiters) {
 }
 
 async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Result<AcceptedConnection> {
-    let line: ByteStream = match incoming {
+    let stream: ByteStream = match incoming {
         Incoming::Direct(stream) => {
             stream.set_nodelay(true)?;
             Box::new(stream)
@@ -169,10 +169,8 @@ async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Resu
             .await
             .map_err(io::Error::other)?,
     };
-    let (identity, assignments) = (
-        context.identity.borrow().clone(),
-        context.desired.borrow().assignments.clone(),
-    );
+    let identity = context.identity.borrow().clone();
+    let assignments = context.desired.borrow().assignments.clone();
     let moves = assignments
         .moves
         .values()
@@ -188,8 +186,8 @@ async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Resu
         .iter()
         .map(|(_, peer, _)| MovePeer::clone(peer))
         .collect();
-    let (line, node_id) = accept_peer(line, &identity, &sources).await?;
-    let connection = Connection::read_handshake(line).await?;
+    let (stream, node_id) = accept_peer(stream, &identity, &sources).await?;
+    let connection = Connection::read_handshake(stream).await?;
     let handshake = &connection.handshake;
     let matching = expected
         .iter()

@@ -37,8 +37,8 @@ pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value)
     Ok(false)
 }
 
-/// Asks the driver to give the endpoint no gateway. Options of a wrong type are left for the Engine to
-/// reject.
+/// Sets the driver option that gives the endpoint no gateway. Options of a wrong type are left for the Engine
+/// to reject.
 pub fn omit_gateway(endpoint: &mut Value) {
     let options = &mut endpoint["DriverOpts"];
     if options.is_null() || options.is_object() {

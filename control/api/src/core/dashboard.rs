@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
 use skep_model::api::finding::Finding;
+use skep_model::api::watch;
 use skep_model::*;
 use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::gateway::{is_exposed, is_strict};
@@ -18,7 +18,7 @@ use skep_orchestrator::state::{
 use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 use skep_orchestrator::task_diff::is_up_to_date;
 
-use super::dashboard_objects::{self, Objects, encode_objects, encode_or_reuse, push_member};
+use super::dashboard_objects::{self, Objects, encode, encode_objects, encode_or_reuse, push_member};
 use super::dto::node::message;
 
 #[cfg(test)]
@@ -42,8 +42,7 @@ pub struct Snapshot {
 #[derive(Clone, Default)]
 pub struct SnapshotInput {
     pub state: Arc<ClusterState>,
-    /// The leader's node id.
-    pub leader: Option<String>,
+    pub leader: Option<NodeId>,
     pub status: Arc<RuntimeStatus>,
 }
 
@@ -76,7 +75,7 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
     Snapshot {
         swarm: encode_or_reuse(
             before.map(|(_, old)| &old.swarm),
-            &swarm(state, input.leader.as_deref(), &input.status),
+            &swarm(state, input.leader.as_ref(), &input.status),
         ),
         nodes: nodes
             .map(|node| {
@@ -84,11 +83,7 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
                     .and_then(|old| old.get(node.id.as_str()))
                     .filter(|_| is_same_node(node));
                 let text = cached.cloned();
-                let make = || {
-                    self::node(&subnets, node, input.leader.as_deref())
-                        .to_string()
-                        .into()
-                };
+                let make = || encode(&self::node(&subnets, node, input.leader.as_ref())).into();
                 (node.id.to_string(), text.unwrap_or_else(make))
             })
             .collect(),
@@ -99,7 +94,7 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
                     .and_then(|old| old.get(task.id.as_str()))
                     .filter(|_| is_same_task(task));
                 let text = cached.cloned();
-                let make = || self::task(state, task).to_string().into();
+                let make = || encode(&self::task(state, task)).into();
                 (task.id.to_string(), text.unwrap_or_else(make))
             })
             .collect(),
@@ -114,79 +109,84 @@ fn is_unchanged<T, K: RecordKey>(objects: Option<&Records<T, K>>, id: &K, object
     stored.is_some_and(|stored| Arc::ptr_eq(stored, object))
 }
 
-fn swarm(state: &ClusterState, leader: Option<&str>, status: &RuntimeStatus) -> Value {
-    let findings = status
-        .findings
-        .iter()
-        .map(|finding| json!({"level": finding.severity, "text": finding.text, "remedy": finding.remedy}));
-    json!({
-        "id": state.cluster.as_ref().map_or("", |cluster| &cluster.id),
-        "health": match status.health.as_str() {
+fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) -> watch::Swarm {
+    let findings = status.findings.iter().map(|finding| watch::Finding {
+        level: finding.severity,
+        text: finding.text.clone(),
+        remedy: finding.remedy.clone(),
+    });
+    watch::Swarm {
+        id: state
+            .cluster
+            .as_ref()
+            .map_or_else(ClusterId::new, |cluster| cluster.id.clone()),
+        health: match status.health.as_str() {
             _ if leader.is_none() => "down",
             "healthy" => "healthy",
             _ => "degraded",
         },
-        "findings": findings.collect::<Vec<_>>(),
-        "managers": swarm_summary::managers(state).count(),
-        "leader": leader,
-        "version": env!("CARGO_PKG_VERSION"),
-    })
+        findings: findings.collect(),
+        managers: swarm_summary::managers(state).count(),
+        leader: leader.cloned(),
+        version: env!("CARGO_PKG_VERSION"),
+    }
 }
 
-fn node(subnets: &Subnets, node: &Node, leader: Option<&str>) -> Value {
+fn node(subnets: &Subnets, node: &Node, leader: Option<&NodeId>) -> watch::Node {
     let none = NodeDescription::default();
     let description = node.description.as_ref().unwrap_or(&none);
-    json!({
-        "name": node_name(node),
-        "address": node.address,
-        "role": node.spec.role().as_str(),
-        "is_leader": leader == Some(&node.id),
-        "state": node.state().as_str(),
-        "availability": node.spec.availability().as_str(),
-        "message": message(node, subnets.overlaps(node)),
-        "engine": description.engine_version,
-        "cpus": description.nano_cpus / 1_000_000_000,
-        "memory": description.memory,
-        "labels": node.spec.labels,
-    })
+    watch::Node {
+        name: node_name(node).to_string(),
+        address: node.address.clone(),
+        role: node.spec.role().as_str(),
+        is_leader: leader == Some(&node.id),
+        state: node.state().as_str(),
+        availability: node.spec.availability().as_str(),
+        message: message(node, subnets.overlaps(node)),
+        engine: description.engine_version.clone(),
+        cpus: description.nano_cpus / 1_000_000_000,
+        memory: description.memory,
+        labels: node.spec.labels.clone(),
+    }
 }
 
-fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
+fn services(state: &ClusterState) -> impl Iterator<Item = (&str, watch::Service)> {
     let is_strict = is_strict(state);
     let services = swarm_summary::services(state).into_iter();
     services.map(move |entry| (entry.service.id.as_str(), service(state, &entry, is_strict)))
 }
 
-fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> Value {
+fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> watch::Service {
     let ServiceTasks {
         service,
         tasks,
         status,
     } = counted;
     let spec = &service.spec;
-    let ports = service.ports.iter().map(|port| {
-        json!({
-            "published": port.published_port,
-            "target": port.target_port,
-            "protocol": port.protocol().as_str(),
-            "mode": port.publish_mode().as_str(),
-        })
+    let ports = service.ports.iter().map(|port| watch::Port {
+        published: port.published_port,
+        target: port.target_port,
+        protocol: port.protocol().as_str(),
+        mode: port.publish_mode().as_str(),
     });
     let networks = skep_orchestrator::state::networks_of(spec).iter();
-    json!({
-        "name": spec.name,
-        "stack": spec.labels.get(STACK_LABEL).map_or("", String::as_str),
-        "image": bare_image(&spec.task.container.image),
-        "mode": mode(service),
-        "wanted": status.desired_tasks,
-        "running": status.running_tasks,
-        "created_at": to_millis(service.meta.created_at),
-        "updated_at": to_millis(service.meta.updated_at),
-        "update": service.update_status.as_ref().map(|status| update_progress(state, service, status, tasks)),
-        "ports": ports.collect::<Vec<_>>(),
-        "networks": networks.map(|network| &network.target).collect::<Vec<_>>(),
-        "hosts": hosts(spec, is_strict),
-    })
+    watch::Service {
+        name: spec.name.clone(),
+        stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
+        image: bare_image(&spec.task.container.image).to_string(),
+        mode: mode(service),
+        wanted: status.desired_tasks,
+        running: status.running_tasks,
+        created_at: to_millis(service.meta.created_at),
+        updated_at: to_millis(service.meta.updated_at),
+        update: service
+            .update_status
+            .as_ref()
+            .map(|status| update_progress(state, service, status, tasks)),
+        ports: ports.collect(),
+        networks: networks.map(|network| network.target.clone()).collect(),
+        hosts: hosts(spec, is_strict).into_iter().map(String::from).collect(),
+    }
 }
 
 fn mode(service: &Service) -> &'static str {
@@ -200,7 +200,12 @@ fn mode(service: &Service) -> &'static str {
 }
 
 /// The progress of an update: how many of the desired slots run the current spec.
-fn update_progress(state: &ClusterState, service: &Service, status: &UpdateStatus, tasks: &[&Task]) -> Value {
+fn update_progress(
+    state: &ClusterState,
+    service: &Service,
+    status: &UpdateStatus,
+    tasks: &[&Task],
+) -> watch::UpdateProgress {
     let is_new = |task: &&&Task| {
         let node = state.nodes.get(&task.node_id).map(|node| &**node);
         task.status.state() == TaskState::Running && is_up_to_date(service, task, node)
@@ -208,13 +213,13 @@ fn update_progress(state: &ClusterState, service: &Service, status: &UpdateStatu
     let desired = tasks.iter().filter(|task| should_run(task));
     let slots: BTreeSet<_> = desired.clone().map(|task| slot_key_of(task)).collect();
     let done: BTreeSet<_> = desired.filter(is_new).map(|task| slot_key_of(task)).collect();
-    json!({
-        "state": status.state,
-        "message": status.message,
-        "started_at": status.started_at.map(to_millis),
-        "done": done.len(),
-        "all": slots.len(),
-    })
+    watch::UpdateProgress {
+        state: status.state.clone(),
+        message: status.message.clone(),
+        started_at: status.started_at.map(to_millis),
+        done: done.len(),
+        all: slots.len(),
+    }
 }
 
 /// Strips the digest from an image reference.
@@ -263,49 +268,55 @@ fn visible_tasks(state: &ClusterState) -> Vec<&Arc<Task>> {
     live
 }
 
-fn task(state: &ClusterState, task: &Task) -> Value {
+fn task(state: &ClusterState, task: &Task) -> watch::Task {
     let suffix = match (task.slot, state.nodes.get(&task.node_id)) {
         (0, Some(node)) => node_name(node).to_string(),
         (slot, _) => slot.to_string(),
     };
-    json!({
-        "name": format!("{}.{suffix}", task.service.name),
-        "service": task.service_id,
-        "node": task.node_id,
-        "state": task.status.state().as_str(),
-        "wanted": task.desired_state().as_str(),
-        "since": to_millis(task.status.timestamp),
-        "message": task.status.err,
-        "image": bare_image(&task.spec.container.image),
-    })
+    watch::Task {
+        name: format!("{}.{suffix}", task.service.name),
+        service: task.service_id.clone(),
+        node: task.node_id.clone(),
+        state: task.status.state().as_str(),
+        wanted: task.desired_state().as_str(),
+        since: to_millis(task.status.timestamp),
+        message: task.status.err.clone(),
+        image: bare_image(&task.spec.container.image).to_string(),
+    }
 }
 
-fn networks(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
+fn networks(state: &ClusterState) -> impl Iterator<Item = (&str, watch::Network)> {
     state.networks.values().map(|network| {
         let spec = &network.spec;
-        let value = json!({
-            "name": spec.name,
-            "driver": if spec.driver.is_empty() { "overlay" } else { &spec.driver },
-            "subnets": network.ipam.iter().map(|ipam| &ipam.subnet).collect::<Vec<_>>(),
-            "is_encrypted": is_encrypted(state, network),
-            "is_internal": spec.internal,
-            "is_attachable": spec.attachable,
-        });
+        let value = watch::Network {
+            name: spec.name.clone(),
+            driver: match spec.driver.as_str() {
+                "" => OVERLAY.to_string(),
+                driver => driver.to_string(),
+            },
+            subnets: network.ipam.iter().map(|ipam| ipam.subnet.clone()).collect(),
+            is_encrypted: is_encrypted(state, network),
+            is_internal: spec.internal,
+            is_attachable: spec.attachable,
+        };
         (network.id.as_str(), value)
     })
 }
 
-fn addresses<'a>(state: &'a ClusterState, status: &RuntimeStatus) -> impl Iterator<Item = (&'a str, Value)> {
+fn addresses<'a>(
+    state: &'a ClusterState,
+    status: &RuntimeStatus,
+) -> impl Iterator<Item = (&'a str, watch::FloatingIp)> {
     let by_index: BTreeMap<u32, &Node> = state.nodes.values().map(|node| (node.index, &**node)).collect();
     state.floating_ips.values().map(move |address| {
         let owners = address.owners.iter().filter_map(|owner| by_index.get(owner));
         let active_node = status.active_nodes.get(&format_ip(address));
         let active_node = active_node.and_then(|name| owners.clone().find(|node| node_name(node) == name));
         let text = address.spec.address.as_str();
-        let value = json!({
-            "holder": active_node.map(|node| &node.id),
-            "owners": owners.map(|node| &node.id).collect::<Vec<_>>(),
-        });
+        let value = watch::FloatingIp {
+            holder: active_node.map(|node| node.id.clone()),
+            owners: owners.map(|node| node.id.clone()).collect(),
+        };
         (text.split('/').next().unwrap_or(text), value)
     })
 }
@@ -316,7 +327,11 @@ fn to_millis(at: Timestamp) -> i64 {
 
 /// Encodes the first event of a stream, with the full snapshot. `local_name` is the name of this node.
 pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_change: bool) -> String {
-    let head = json!({"at": to_millis(at), "self": local_name, "can_change": can_change}).to_string();
+    let head = encode(&watch::SnapshotHeader {
+        at: to_millis(at),
+        local_node: local_name.to_string(),
+        can_change,
+    });
     let mut text = head.trim_end_matches('}').to_string();
     push_member(&mut text, "swarm", &snapshot.swarm);
     for (kind, all) in kinds(snapshot) {
@@ -328,7 +343,7 @@ pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_chan
 
 /// Encodes the changes from `old` to `new`. Returns `None` if there are none.
 pub fn delta_event(old: &Snapshot, new: &Snapshot, at: Timestamp) -> Option<String> {
-    let head = json!({"at": to_millis(at)}).to_string();
+    let head = encode(&watch::ChangeHeader { at: to_millis(at) });
     let mut text = head.trim_end_matches('}').to_string();
     let start = text.len();
     if old.swarm != new.swarm {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use skep_model::api::watch::{DiskUsage, NodeLoad, TaskLoad};
 use skep_model::{NodeId, NodeUsageStats, TaskUsageStats};
 
 use super::dashboard_objects::{Objects, encode_objects, push_changes};
@@ -54,34 +54,34 @@ pub fn delta_event(old: &Load, new: &Load) -> String {
     text
 }
 
-fn node(old: &NodeUsageStats, new: &NodeUsageStats, seconds: f64) -> Value {
+fn node(old: &NodeUsageStats, new: &NodeUsageStats, seconds: f64) -> NodeLoad {
     let old = &old.host;
     let host = &new.host;
     let disks = host.disks.iter().map(|(dir, disk)| {
-        let used = disk.size.saturating_sub(disk.available);
-        (
-            dir.clone(),
-            json!({"used": round_to_bits(used, FINE_BITS), "all": disk.size}),
-        )
+        let usage = DiskUsage {
+            used: round_to_bits(disk.size.saturating_sub(disk.available), FINE_BITS),
+            all: disk.size,
+        };
+        (dir.clone(), usage)
     });
-    json!({
-        "cpu": cpu_usage(old.cpu, host.cpu, seconds),
-        "cpus": host.cpus,
-        "memory": round_to_bits(host.memory.saturating_sub(host.memory_available), COARSE_BITS),
-        "memory_all": host.memory,
-        "received": rate(old.received, host.received, seconds),
-        "sent": rate(old.sent, host.sent, seconds),
-        "disks": disks.collect::<Map<_, _>>(),
-    })
+    NodeLoad {
+        cpu: cpu_usage(old.cpu, host.cpu, seconds),
+        cpus: host.cpus,
+        memory: round_to_bits(host.memory.saturating_sub(host.memory_available), COARSE_BITS),
+        memory_all: host.memory,
+        received: rate(old.received, host.received, seconds),
+        sent: rate(old.sent, host.sent, seconds),
+        disks: disks.collect(),
+    }
 }
 
-fn task(old: &TaskUsageStats, new: &TaskUsageStats, seconds: f64) -> Value {
+fn task(old: &TaskUsageStats, new: &TaskUsageStats, seconds: f64) -> TaskLoad {
     let used = old.cpu.zip(new.cpu);
-    json!({
-        "cpu": used.map(|(old, new)| cpu_usage(old, new, seconds)),
-        "memory": new.memory.map(|memory| round_to_bits(memory, COARSE_BITS)),
-        "limit": new.memory_limit,
-    })
+    TaskLoad {
+        cpu: used.map(|(old, new)| cpu_usage(old, new, seconds)),
+        memory: new.memory.map(|memory| round_to_bits(memory, COARSE_BITS)),
+        limit: new.memory_limit,
+    }
 }
 
 /// The number of CPUs in use, to two significant digits: 0.07, 1.5, 12. `old` and `new` are CPU times in
@@ -113,6 +113,8 @@ pub fn round_to_bits(count: u64, digits: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn to_json(load: &Load) -> Value {

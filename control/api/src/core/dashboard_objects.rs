@@ -4,14 +4,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::Serialize;
 use serde_json::Value;
 
 /// JSON texts by object id. Unchanged objects are shared between consecutive sets.
 pub type Objects = BTreeMap<String, Arc<str>>;
 
+/// Encodes `value` as JSON with sorted keys.
+pub fn encode(value: &impl Serialize) -> String {
+    serde_json::json!(value).to_string()
+}
+
 /// Encodes `value`. Reuses `old` if the text is the same.
-pub fn encode_or_reuse(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
-    let text = value.to_string();
+pub fn encode_or_reuse(old: Option<&Arc<str>>, value: &impl Serialize) -> Arc<str> {
+    let text = encode(value);
     match old.filter(|old| ***old == *text) {
         Some(old) => Arc::clone(old),
         None => text.into(),
@@ -19,9 +25,9 @@ pub fn encode_or_reuse(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
 }
 
 /// Encodes the objects in `new`, and reuses the unchanged ones from `old`.
-pub fn encode_objects<Id: Into<String>>(
+pub fn encode_objects<Id: Into<String>, T: Serialize>(
     old: Option<&Objects>,
-    new: impl Iterator<Item = (Id, Value)>,
+    new: impl Iterator<Item = (Id, T)>,
 ) -> Objects {
     let texts = new.map(|(id, value)| {
         let id = id.into();

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
 use skep_model::Flow;
+use skep_model::api::watch::TrafficEdge;
 
 use super::dashboard_load::round_to_bits;
 use super::dashboard_objects::{Objects, encode_objects, push_changes};
@@ -74,13 +74,13 @@ impl Traffic {
         self.0.retain(|_, edge| edge.idle_ticks < MAX_IDLE_TICKS);
         let edges = self.0.iter_mut().map(|((from, to), edge)| {
             edge.update_averages();
-            let value = json!({
-                "from": from,
-                "to": to,
-                "bytes": round_to_bits(edge.mean_bytes, SIGNIFICANT_BITS),
-                "dropped": round_to_bits(edge.mean_dropped, SIGNIFICANT_BITS),
-                "reason": edge.reason,
-            });
+            let value = TrafficEdge {
+                from: from.clone(),
+                to: to.clone(),
+                bytes: round_to_bits(edge.mean_bytes, SIGNIFICANT_BITS),
+                dropped: round_to_bits(edge.mean_dropped, SIGNIFICANT_BITS),
+                reason: edge.reason.clone(),
+            };
             (format!("{from}>{to}"), value)
         });
         encode_objects(Some(previous), edges)
@@ -132,6 +132,8 @@ fn should_count(flow: &Flow) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

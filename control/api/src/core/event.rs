@@ -75,7 +75,7 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
         let old = old.secrets_or_configs(kind);
         let new = new.secrets_or_configs(kind);
-        events.extend(diff(kind.as_str(), old, new, now, &payload));
+        events.extend(diff(kind.as_str(), old, new, now, &secret_or_config));
     }
     events
 }
@@ -127,12 +127,12 @@ fn network(old: Option<&Network>, network: &Network) -> Option<(Timestamp, BTree
         .then(|| (network.meta.created_at, BTreeMap::from([name])))
 }
 
-fn payload(
+fn secret_or_config(
     _: Option<&SecretOrConfig>,
-    payload: &SecretOrConfig,
+    object: &SecretOrConfig,
 ) -> Option<(Timestamp, BTreeMap<String, String>)> {
-    let name = ("name".to_string(), payload.spec.name.clone());
-    Some((payload.meta.updated_at, BTreeMap::from([name])))
+    let name = ("name".to_string(), object.spec.name.clone());
+    Some((object.meta.updated_at, BTreeMap::from([name])))
 }
 
 fn insert_change(attributes: &mut BTreeMap<String, String>, key: &str, old: &str, new: &str) {

@@ -6,7 +6,7 @@ use skep_model::{LocalImage, NodeId, Service, ServiceSpec, Timestamp};
 use skep_orchestrator::local_image::{LABEL, reference};
 use skep_orchestrator::{labels, service_defaults};
 
-use super::image_config::ImageConfig;
+use super::local_image_digest::ImageConfig;
 
 /// Where a request's image comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,44 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use skep_model::api::moves::{MoveRow, Proposal, ProposedMove, RetainedVolume, SkippedMove};
 use skep_model::volume_inventory::Inventory;
-use skep_model::{MoveId, MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
+use skep_model::{MovePhase, Node, NodeId, NodeState, StringEnum, TaskState, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
 use skep_orchestrator::volume_data::local_volumes;
 
 use super::engine_compat::is_anonymous;
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Proposal {
-    pub from: String,
-    pub from_id: String,
-    pub moves: Vec<ProposedMove>,
-    pub stays: Vec<SkippedMove>,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct ProposedMove {
-    pub volumes: Vec<String>,
-    pub to: String,
-    pub to_id: String,
-    /// The total size of the volumes, or `None` if measuring took too long.
-    pub bytes: Option<u64>,
-    /// The free bytes that remain on the target after this move and the moves listed before it.
-    pub free_after: u64,
-    /// The services that have to stop.
-    pub stopping: Vec<String>,
-    /// The volumes that already have data on the target. The move preserves that existing data in a separate
-    /// volume.
-    pub replaced: Vec<String>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct SkippedMove {
-    pub volumes: Vec<String>,
-    pub reason: String,
-}
 
 /// A node to which volumes could be moved.
 pub struct Target<'a> {
@@ -106,10 +76,10 @@ pub fn propose(
 ) -> Proposal {
     let mut proposal = Proposal {
         from: node_name(from).to_string(),
-        from_id: from.id.to_string(),
+        from_id: from.id.clone(),
         ..Proposal::default()
     };
-    let mut placed: Vec<(MoveGroup, String)> = Vec::new();
+    let mut placed: Vec<(MoveGroup, NodeId)> = Vec::new();
     let mut seen: BTreeSet<String> = BTreeSet::new();
     for seed in selection.seeds {
         if seen.contains(seed) {
@@ -147,7 +117,7 @@ fn choose_target(
     group: &MoveGroup,
     inventory: &Inventory,
     selection: &MoveSelection,
-    placed: &[(MoveGroup, String)],
+    placed: &[(MoveGroup, NodeId)],
     targets: &mut [Target],
 ) -> Result<ProposedMove, String> {
     // Volumes without a service may belong to a stack that will be deployed again, so they all go to the same
@@ -194,7 +164,7 @@ fn choose_target(
     Ok(ProposedMove {
         volumes: group.volumes.iter().cloned().collect(),
         to: node_name(target.node).to_string(),
-        to_id: target.node.id.to_string(),
+        to_id: target.node.id.clone(),
         bytes: group
             .volumes
             .iter()
@@ -245,43 +215,6 @@ fn space_after(
         *free = free.checked_sub(bytes).ok_or_else(no_space_error)?;
     }
     Ok(after)
-}
-
-/// A volume in which a move has preserved old data.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RetainedVolume {
-    pub name: String,
-    pub node: String,
-}
-
-/// A row of `skep volume moves`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct MoveRow {
-    pub id: MoveId,
-    pub volumes: Vec<String>,
-    pub services: Vec<String>,
-    pub from: String,
-    pub to: String,
-    pub phase: String,
-    /// Whether this move is a failover, which uses the standby copy on the target instead of the source's
-    /// data.
-    pub is_failover: bool,
-    /// Why the move failed.
-    pub error: String,
-    /// Both nodes have cleaned up.
-    pub is_finished: bool,
-    /// What the move waits for, apart from the data transfer itself.
-    pub waits_for: Vec<String>,
-    pub kept: Vec<RetainedVolume>,
-    pub pass: u32,
-    pub total_bytes: u64,
-    pub done_bytes: u64,
-    pub sent_bytes: u64,
-    pub is_relayed: bool,
-    /// The downtime: from the end of the old tasks until the new tasks could start.
-    pub pause_ms: i64,
-    /// The tasks that have not restarted yet since the move was decided, each with its state.
-    pub starting: Vec<String>,
 }
 
 /// All moves, oldest first.

@@ -86,7 +86,7 @@ pub fn network<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a Arc<N
     })
 }
 
-pub fn payload<'a>(
+pub fn secret_or_config<'a>(
     state: &'a ClusterState,
     kind: SecretOrConfigKind,
     reference: &str,
@@ -95,7 +95,7 @@ pub fn payload<'a>(
         kind.as_str(),
         state.secrets_or_configs(kind),
         reference,
-        |payload| &payload.spec.name,
+        |object| &object.spec.name,
     )
 }
 

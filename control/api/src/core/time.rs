@@ -1,5 +1,5 @@
 //! Parses `--since`, `--until` and similar times (Unix seconds or a date).
-//! `control/orchestrator/src/duration.rs` parses durations (`1m30s`).
+//! `control/model/src/duration.rs` parses durations (`1m30s`).
 
 use skep_model::Timestamp;
 

@@ -91,9 +91,7 @@ fn standby_status(state: &ClusterState, group: &ConsistencyGroup) -> Replication
     };
     ReplicationInfo::Standby {
         node: state.name_of_node(&replication.to).to_string(),
-        at: replication
-            .is_complete()
-            .then_some(replication.standby.at / SECOND),
+        at: replication.newest_at().map(|at| at / SECOND),
         every: replication.interval / SECOND,
         real_interval: replication.actual_interval / SECOND,
         trouble: reason.or_else(|| policy::stall_reason(state, replication)),

@@ -56,7 +56,7 @@ impl EventLog {
         }
         history.push_back(event.clone());
         if self.sender.send(event).is_err() {
-            tracing::trace!("nobody listens to events");
+            tracing::trace!("no client subscribes to events");
         }
     }
 }

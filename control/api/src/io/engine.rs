@@ -1,6 +1,6 @@
 //! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of
 //! this node did not respond") and the size limit for responses. Rereads the Engine's version regularly. The
-//! agent's own calls are in `agent/docker/src/engine.rs`.
+//! agent's own calls are in `agent/docker/src/engine/`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool. With a new
 //! connection for each request, Skep also notices a restart of the Engine at once.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use skep_orchestrator::local_image::digest_of;
 use tar::{Archive, Builder, EntryType, Header};
 
-use crate::core::image_config::ImageConfig;
+use crate::core::local_image_digest::ImageConfig;
 
 const MANIFEST: &str = "manifest.json";
 /// The max total size of the JSON files, which are kept in memory, in bytes.

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::engine::{Engine, read, read_from_node};
 use super::image_archive::rewrite;
-use crate::core::image_config::ImageConfig;
+use crate::core::local_image_digest::ImageConfig;
 use crate::core::query::encode;
 use crate::daemon::ApiError;
 use crate::response::{Body, BoxError, api_error, channel_body, empty_body, unavailable};

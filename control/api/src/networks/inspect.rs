@@ -13,7 +13,7 @@ use crate::core::dto::network_members;
 use crate::core::local_networks::LocalNetworks;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::Membership;
 use crate::overlays::{find_overlay, find_overlay_by_prefix, known_networks};
 use crate::proxy::{ApiRequest, proxy_request};
 use crate::response::{ApiResult, api_error, bool_value, ok};
@@ -34,7 +34,7 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
     let allows_swarm_scope = matches!(query.get("scope"), "" | "swarm");
     match find_overlay(&local_networks, reference) {
         Some(overlay) if allows_swarm_scope => {
-            return ok(&inspect_overlay(api, &local_networks, overlay, options).await?);
+            return ok(&inspect_overlay(api, &local_networks, overlay, options).await);
         }
         // The client requested another scope. Skip the Engine, because it would reveal the overlay's
         // local network.
@@ -52,7 +52,7 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         && (unknown || response.is_err())
         && let Some(overlay) = find_overlay_by_prefix(api, reference).await?
     {
-        return ok(&inspect_overlay(api, &local_networks, &overlay, options).await?);
+        return ok(&inspect_overlay(api, &local_networks, &overlay, options).await);
     }
     response
 }
@@ -72,8 +72,8 @@ async fn inspect_overlay(
     local_networks: &LocalNetworks,
     overlay: &NetworkAssignment,
     options: InspectOptions,
-) -> Result<Value, ApiError> {
-    let mut response = with_containers(api, local_networks, overlay).await?;
+) -> Value {
+    let mut response = with_containers(api, local_networks, overlay).await;
     if let Membership::Manager(_, manager) = api.daemon.membership() {
         let state = manager.state().borrow().clone();
         if let Some(network) = state.networks.get(&overlay.network_id) {
@@ -83,25 +83,21 @@ async fn inspect_overlay(
             }
         }
     }
-    Ok(response)
+    response
 }
 
 /// Builds an overlay's JSON, including this node's containers on it. The Engine lists them under the
 /// overlay's local network. They are omitted while the Engine is down.
-async fn with_containers(
-    api: &Api,
-    local_networks: &LocalNetworks,
-    overlay: &NetworkAssignment,
-) -> Result<Value, ApiError> {
+async fn with_containers(api: &Api, local_networks: &LocalNetworks, overlay: &NetworkAssignment) -> Value {
     let Some(engine_id) = local_networks.engine_id(&overlay.network_id) else {
-        return Ok(describe(overlay, None));
+        return describe(overlay, None);
     };
     match api.engine.get(&format!("/networks/{engine_id}")).await {
-        Ok((StatusCode::OK, network)) => Ok(describe(overlay, Some(&network["Containers"]))),
-        Ok(_) => Ok(describe(overlay, None)),
+        Ok((StatusCode::OK, network)) => describe(overlay, Some(&network["Containers"])),
+        Ok(_) => describe(overlay, None),
         Err(error) => {
             tracing::debug!(error = %chain(&error), "inspecting a local network");
-            Ok(describe(overlay, None))
+            describe(overlay, None)
         }
     }
 }

@@ -131,7 +131,7 @@ async fn a_dry_run_compares_and_stores_nothing() {
 }
 
 #[tokio::test]
-async fn invalid_payloads_return_swarm_errors() {
+async fn invalid_secrets_and_configs_return_swarm_errors() {
     let server = manager().await;
     let long = "a".repeat(64);
     for (kind, name) in [("secrets", "key"), ("configs", "key"), ("secrets", &long)] {

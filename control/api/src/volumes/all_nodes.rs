@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::core::query::{Query, encode, encode_name};
 use crate::core::{name_lookup, volumes};
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::{ApiError, Membership, page_not_found};
 use crate::events::now;
 use crate::io::engine::read_from_node;
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
@@ -35,7 +35,7 @@ pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, ui
         ("GET", []) => client.list().await,
         ("GET", [name]) => client.inspect(name).await,
         ("DELETE", [name]) => client.remove(name, query, uid).await,
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 

@@ -5,7 +5,7 @@
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use serde::{Deserialize, Serialize};
+use skep_model::api::moves::{MoveRequest, Proposal};
 use skep_model::id::object_id;
 use skep_model::{CancelMove, Change, MoveId, Node, NodeState, StartMoves, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -14,18 +14,10 @@ use skep_orchestrator::volume_data::local_volumes;
 
 use super::all_nodes::{MAX_CONCURRENT_REQUESTS, NodeClient};
 use crate::Api;
-use crate::core::move_proposal::{self, MoveSelection, Proposal, Target};
+use crate::core::move_proposal::{self, MoveSelection, Target};
 use crate::core::name_lookup;
-use crate::daemon::ApiError;
+use crate::daemon::{ApiError, page_not_found};
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
-
-/// The body of `POST /skep/moves/proposal`. Without `volume`, it selects all volumes of the node `from`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct MoveRequest {
-    pub volume: Option<String>,
-    pub from: Option<String>,
-    pub to: Option<String>,
-}
 
 pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
@@ -50,7 +42,7 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
             manager.propose(Change::CancelMove(CancelMove { id })).await?;
             ok(&())
         }
-        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(page_not_found()),
     }
 }
 

@@ -16,3 +16,10 @@ pub struct KeyResponse {
     pub key: String,
     pub is_new: bool,
 }
+
+/// The body of `POST /skep/backup/own-key`, which encrypts the backup with the client's key.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OwnKeyRequest {
+    pub key: String,
+}

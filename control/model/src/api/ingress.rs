@@ -8,13 +8,13 @@ use crate::id::FloatingIpId;
 /// The response to `GET /skep/ingress`: the floating IPs, as this node's failure detector sees them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct IngressStatus {
-    pub addresses: Vec<AddressStatus>,
+pub struct FloatingIpStatusList {
+    pub addresses: Vec<FloatingIpStatus>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AddressStatus {
+pub struct FloatingIpStatus {
     /// The floating IP in CIDR notation.
     pub address: String,
     pub holder: Option<String>,
@@ -28,7 +28,7 @@ pub struct AddressStatus {
     pub provider: Option<ProviderInfo>,
 }
 
-impl AddressStatus {
+impl FloatingIpStatus {
     /// The address without its prefix length.
     pub fn ip(&self) -> &str {
         self.address.split_once('/').map_or(&self.address, |(ip, _)| ip)
@@ -47,7 +47,7 @@ pub struct ProviderInfo {
 /// An entry of `GET /skep/ingress/addresses`: a floating IP, as the managers store it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AddressInfo {
+pub struct FloatingIpInfo {
     pub id: FloatingIpId,
     /// The floating IP in CIDR notation.
     pub address: String,
@@ -69,7 +69,7 @@ pub struct AddressInfo {
 /// The body of `POST /skep/ingress/addresses`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AddAddress {
+pub struct AddFloatingIpRequest {
     /// The floating IP in CIDR notation.
     pub address: String,
     #[serde(default)]
@@ -80,7 +80,7 @@ pub struct AddAddress {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AddressAdded {
+pub struct FloatingIpAdded {
     pub id: FloatingIpId,
     pub address: Option<String>,
 }
@@ -88,13 +88,13 @@ pub struct AddressAdded {
 /// The body of `POST /skep/ingress/addresses/ADDRESS/move`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct MoveAddress {
+pub struct MoveFloatingIpRequest {
     /// The id or name of a node.
     pub node: String,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct AddressMoved {
+pub struct FloatingIpMoved {
     /// The floating IP, without its prefix length.
     pub address: String,
     pub node: String,

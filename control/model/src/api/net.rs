@@ -65,6 +65,14 @@ pub struct TunnelPeer {
     pub tunnel: Ipv4Addr,
 }
 
+/// The response to `POST /skep/net/rekey`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RekeyResponse {
+    /// Whether this request started a key rotation.
+    pub begun: bool,
+}
+
 /// The body of `POST /skep/swarm/encrypt`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SetEncryption {

@@ -1,6 +1,6 @@
 //! The set of assignments that managers send to a node. Add new kinds of assignments here. The node stores
 //! the set on disk in the same form. This file also computes the difference between two sets. The individual
-//! assignments are defined in `assignment.rs`.
+//! assignments are defined in the other files of this directory, or with their feature.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -176,7 +176,8 @@ items! {
     /// The network attachments of this node's standalone containers.
     attachments: AttachmentId => AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
-    secrets_and_configs: String => SecretOrConfigAssignment = "11", |payload| secret_or_config_key(payload.kind(), &payload.id);
+    secrets_and_configs: String => SecretOrConfigAssignment = "11",
+        |object| secret_or_config_key(object.kind(), &object.id);
     /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and
     /// `challenges`.
     gateways: ServiceId => GatewayAssignment = "12", |gateway| gateway.service_id.clone();
@@ -195,9 +196,9 @@ items! {
     /// The proxies in front of the gateway. Empty while `deny_list` is empty.
     trusted_proxies: String => TrustedProxyAssignment = "27", |proxy| proxy.network.to_string();
     /// Moves of volumes from or to this node.
-    moves: MoveId => MoveAssignment = "30", |of| of.id.clone();
+    moves: MoveId => MoveAssignment = "30", |volume_move| volume_move.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.
-    volume_jobs: VolumeJobId => VolumeJobAssignment = "31", |item| item.job.id.clone();
+    volume_jobs: VolumeJobId => VolumeJobAssignment = "31", |assignment| assignment.job.id.clone();
     /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to
     /// restore, and never writes it to disk.
     repositories: String => RepositoryAssignment = "33", |repository| repository.location.clone();

@@ -76,10 +76,7 @@ fn allocate_requested(
     let name = &network.spec.name;
     let address: Option<IpAddr> = text.parse().ok();
     let address = address.filter(|address| Family::from_ip(*address) == family);
-    let address = address.ok_or_else(|| {
-        let kind = if family == Family::V4 { "IPv4" } else { "IPv6" };
-        invalid(format!("invalid {kind} address: {text}"))
-    })?;
+    let address = address.ok_or_else(|| invalid(format!("invalid {} address: {text}", family.name())))?;
     allocator
         .allocate_requested(network, address)
         .map_err(|reason| match reason {

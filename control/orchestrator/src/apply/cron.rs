@@ -104,13 +104,12 @@ fn record_skipped(cron: &mut CronStatus, c: &RunService) {
 }
 
 /// Shortens the history to `limit` entries by dropping the oldest runs. Never drops a run that is still
-/// running.
+/// running. A limit of 0 keeps all runs.
 fn trim_history(cron: &mut CronStatus, limit: u32) {
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut surplus = cron.runs.len().saturating_sub(limit);
     if limit == 0 {
         return;
     }
+    let mut surplus = cron.runs.len().saturating_sub(limit as usize);
     cron.runs.retain(|run| {
         let should_drop = surplus > 0 && run.state() != RunState::Running;
         surplus -= usize::from(should_drop);
@@ -148,29 +147,27 @@ pub(super) fn sync_status(
 
 /// Updates the cron status of all services. Call this after the swarm's labels have changed.
 pub(super) fn sync_all_statuses(state: &mut ClusterState, at: ApplyContext, before: &Labels) {
-    for id in state.services.keys().cloned().collect::<Vec<_>>() {
-        let Some(existing) = state.services.get(&id).cloned() else {
-            continue;
-        };
+    for existing in state.services.values().cloned().collect::<Vec<_>>() {
         let mut service = Service::clone(&existing);
-        sync_status(
-            state,
-            at,
-            raw_schedule(before, &existing.spec.labels),
-            &mut service,
-        );
+        let schedule = raw_schedule(before, &existing.spec.labels);
+        sync_status(state, at, schedule, &mut service);
         if service != *existing {
             at.touch(&mut service.meta);
-            state.services.insert(id, Arc::new(service));
+            state.services.insert(existing.id.clone(), Arc::new(service));
         }
     }
 }
 
 /// Refuses `skep cron on` while swarm-cronjob runs, because both would start the same jobs.
 pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), Rejection> {
-    let is_on = labels.contains_key(SWARM_CRONJOB_LABEL);
-    let mut services = state.services.values().filter(|_| is_on);
-    match services.find(|service| is_swarm_cronjob(&service.spec)) {
+    if !labels.contains_key(SWARM_CRONJOB_LABEL) {
+        return Ok(());
+    }
+    match state
+        .services
+        .values()
+        .find(|service| is_swarm_cronjob(&service.spec))
+    {
         Some(service) => Err(failed_precondition(format!(
             "service {0} is swarm-cronjob and would start the same jobs: remove it first, with 'docker service rm {0}'",
             service.spec.name

@@ -34,7 +34,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateFloatingIp) 
             "the swarm has {MAX_ADDRESSES} floating IPs, which is the limit"
         )));
     }
-    state.last_ingress_index += 1;
+    state.last_floating_ip_index += 1;
     let record = FloatingIp {
         id: c.id.clone(),
         meta: at.new_meta(),
@@ -42,7 +42,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateFloatingIp) 
             address: address.to_string(),
             ..c.spec.clone()
         },
-        index: state.last_ingress_index,
+        index: state.last_floating_ip_index,
         ..Default::default()
     };
     state.floating_ips.insert(c.id.clone(), Arc::new(record));
@@ -111,8 +111,8 @@ pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankFloatingIps) -> 
         let Some(record) = state.floating_ips.get_mut(&rank.id) else {
             continue;
         };
-        let same = record.owners == rank.owners && record.observers == rank.observers;
-        if record.epoch != rank.epoch || same {
+        let is_unchanged = record.owners == rank.owners && record.observers == rank.observers;
+        if record.epoch != rank.epoch || is_unchanged {
             continue;
         }
         let record = Arc::make_mut(record);
@@ -179,9 +179,10 @@ pub fn check_labels(
 }
 
 fn check_dsr(state: &ClusterState) -> Result<(), Rejection> {
-    let ready = state.ready_nodes();
-    let described = ready.filter_map(|n| Some((n, n.description.as_ref()?)));
-    let Some((node, description)) = described.into_iter().find(|(_, d)| d.dsr() == Dsr::Dropped) else {
+    let mut described = state
+        .ready_nodes()
+        .filter_map(|n| Some((n, n.description.as_ref()?)));
+    let Some((node, description)) = described.find(|(_, d)| d.dsr() == Dsr::Dropped) else {
         return Ok(());
     };
     let detail = match description.dsr_text.as_str() {

@@ -17,6 +17,7 @@ use crate::gateway::is_gateway_task;
 use crate::ipam::{self, Family};
 use crate::network::policy;
 use crate::state::*;
+use crate::subnet_cache::parsed_subnets;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> ApplyResult {
     let name = &c.spec.name;
@@ -126,14 +127,12 @@ fn allocate_subnets(
         if family == Family::V6 && !has_ipv6(spec) {
             continue;
         }
-        let requested = spec.subnets().iter().filter(|c| family_of(c) == family);
-        let none = IpamConfig::default();
-        let requested = requested.collect::<Vec<_>>();
-        let requested = if requested.is_empty() {
-            vec![&none]
-        } else {
-            requested
-        };
+        let unspecified = IpamConfig::default();
+        let mut requested: Vec<&IpamConfig> =
+            spec.subnets().iter().filter(|c| family_of(c) == family).collect();
+        if requested.is_empty() {
+            requested.push(&unspecified);
+        }
         let has_several = requested.len() > 1;
         for config in requested {
             let subnet = if config.subnet.is_empty() {
@@ -166,14 +165,10 @@ fn next_subnet(
         return Err(invalid("a network with several subnets must name each of them"));
     }
     ipam::next_subnet(state, at.now, family).ok_or_else(|| {
-        let kind = match family {
-            Family::V4 => "IPv4",
-            Family::V6 => "IPv6",
-        };
         failed_precondition(format!(
-                "could not find an available, non-overlapping {kind} address pool among the defaults to assign to the network"
-            ),
-        )
+            "could not find an available, non-overlapping {} address pool among the defaults to assign to the network",
+            family.name()
+        ))
     })
 }
 
@@ -288,11 +283,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> 
     task::disconnect_gateway(state, at, &c.id);
     state.networks.remove(&c.id);
     state.quarantined.remove_network(&c.id);
-    for subnet in network
-        .ipam
-        .iter()
-        .filter_map(|config| config.subnet.parse().ok())
-    {
+    for subnet in parsed_subnets(&network) {
         state
             .quarantined
             .insert((NetworkId::new(), subnet), Quarantine::free(at.now));
@@ -300,6 +291,6 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> 
     Ok(Applied::default())
 }
 
-fn in_use(network: &str, kind: &str, by: &str) -> Rejection {
-    failed_precondition(format!("network {network} is in use by {kind} {by}"))
+fn in_use(network_id: &NetworkId, kind: &str, user_id: &str) -> Rejection {
+    failed_precondition(format!("network {network_id} is in use by {kind} {user_id}"))
 }

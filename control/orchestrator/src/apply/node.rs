@@ -42,9 +42,9 @@ fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejecti
 /// and availability.
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> ApplyResult {
     let former = state.nodes.get(&c.node.id).cloned();
-    let may_take =
+    let may_take_over =
         |former: &Node| c.node.imported_role.is_some() && unmigrated_nodes::claimable_role(former).is_some();
-    if former.as_ref().is_some_and(|former| !may_take(former)) {
+    if former.as_ref().is_some_and(|former| !may_take_over(former)) {
         return Err(duplicate("node", &c.node.id));
     }
     feature_level::check_node_version(state, c.node.max_level)?;
@@ -105,10 +105,10 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
     check_version(&node.meta, node.user_version, c.version)?;
-    let was = node.spec.role();
-    let last_manager = managers.len() == 1 && managers.contains(&c.id);
-    match (was, c.spec.role()) {
-        (Role::Manager, Role::Worker) if last_manager => {
+    let old_role = node.spec.role();
+    let is_last_manager = managers.len() == 1 && managers.contains(&c.id);
+    match (old_role, c.spec.role()) {
+        (Role::Manager, Role::Worker) if is_last_manager => {
             return Err(failed_precondition(
                 "attempting to demote the last manager of the swarm",
             ));
@@ -152,6 +152,10 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         let cluster = Arc::make_mut(cluster);
         cluster.commit_proof_key.clone_from(&c.commit_proof_key);
         cluster.restored = Some(restored);
+        // The new generation is based on the current time, so it also exceeds the generation of any newer
+        // state that was lost.
+        let now_seconds = u64::try_from(at.now / SECOND).unwrap_or(0);
+        cluster.generation = now_seconds.max(cluster.generation.max(c.after_generation) + 1);
         at.touch(&mut cluster.meta);
     }
     for record in state.nodes.values_mut() {
@@ -167,13 +171,6 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
             node.manager_address = String::new();
         }
         at.touch(&mut node.meta);
-    }
-    if let Some(cluster) = &mut state.cluster {
-        // The new generation is based on the current time, so it also exceeds the generation of any newer
-        // state that was lost.
-        let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
-        let cluster = Arc::make_mut(cluster);
-        cluster.generation = second.max(cluster.generation.max(c.after_generation) + 1);
     }
     Ok(Applied::default())
 }
@@ -224,15 +221,15 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(ahead) = c.clock_ahead_s {
         node.clock_ahead_s = ahead;
     }
-    if let Some(is_cut_off) = c.is_isolated {
-        node.is_isolated = is_cut_off;
+    if let Some(is_isolated) = c.is_isolated {
+        node.is_isolated = is_isolated;
     }
     if c.demoted && node.spec.role() == Role::Worker {
         node.raft_id = 0;
         node.manager_address = String::new();
     }
-    if let Some(newest) = c.max_level {
-        node.max_level = newest;
+    if let Some(max_level) = c.max_level {
+        node.max_level = max_level;
     }
     let had_session = node.had_session;
     let has_returned = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
@@ -278,23 +275,15 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
     if node.had_session {
         probe_key::mark_exposed(state);
     }
+    let until = at.now + QUARANTINE_PERIOD;
     let orphans: Vec<TaskId> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
     for id in orphans {
-        task_teardown::mark_orphaned(
-            state,
-            at,
-            &id,
-            "Task belonged to a node that has been deleted",
-            at.now + QUARANTINE_PERIOD,
-        );
+        let message = "Task belonged to a node that has been deleted";
+        task_teardown::mark_orphaned(state, at, &id, message, until);
     }
-    let gone: Vec<Arc<Attachment>> = state.attachments.by(By::Node, &c.id).cloned().collect();
-    for attachment in gone {
-        super::attachment::free(
-            state,
-            &attachment,
-            &Quarantine::reserved(&c.id, at.now + QUARANTINE_PERIOD),
-        );
+    let attachments: Vec<Arc<Attachment>> = state.attachments.by(By::Node, &c.id).cloned().collect();
+    for attachment in attachments {
+        super::attachment::free(state, &attachment, &Quarantine::reserved(&c.id, until));
     }
     super::feature_level::track_next_level(state, at);
     Ok(Applied::default())

@@ -22,7 +22,7 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
         cluster
             .probe_key_rotation
             .as_ref()
-            .map_or(0, |change| change.since)
+            .map_or(0, |rotation| rotation.since)
     };
     let cluster = state
         .cluster
@@ -30,11 +30,9 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
         .filter(|cluster| since(cluster) == c.finished_step);
     let cluster = cluster.ok_or_else(|| failed_precondition("the probe keys have changed meanwhile"))?;
     let cluster = Arc::make_mut(cluster);
-    let change = cluster.probe_key_rotation.take();
-    let is_new_key_active = change.as_ref().is_some_and(|change| change.is_new_key_active);
-    cluster.probe_key_rotation = match change {
+    cluster.probe_key_rotation = match cluster.probe_key_rotation.take() {
         // No node signs with the old key any more.
-        Some(_) if is_new_key_active => None,
+        Some(rotation) if rotation.is_new_key_active => None,
         // No node signs with the new key yet. A node that has left in the meantime may know the new key, so
         // that key is replaced too.
         _ if cluster.is_probe_key_exposed => {
@@ -45,8 +43,9 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
                 since: at.index,
             })
         }
-        Some(new) => Some(ProbeKeyRotation {
-            secondary: std::mem::replace(&mut cluster.probe_key, new.secondary),
+        // Switch to the new key. Nodes still accept the old key until the next step.
+        Some(rotation) => Some(ProbeKeyRotation {
+            secondary: std::mem::replace(&mut cluster.probe_key, rotation.secondary),
             is_new_key_active: true,
             since: at.index,
         }),

@@ -21,11 +21,11 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateSecretOrConf
     let kind = c.kind();
     let name = &c.spec.name;
     let existing = state.secrets_or_configs(kind);
-    let is_taken = |p: &Arc<SecretOrConfig>| p.spec.name.eq_ignore_ascii_case(name);
+    let is_taken = |other: &Arc<SecretOrConfig>| other.spec.name.eq_ignore_ascii_case(name);
     if existing.contains_key(&c.id) || existing.values().any(is_taken) {
         return Err(duplicate(kind.as_str(), name));
     }
-    let payload = SecretOrConfig {
+    let object = SecretOrConfig {
         id: c.id.clone(),
         meta: at.new_meta(),
         spec: c.spec.clone(),
@@ -33,7 +33,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateSecretOrConf
     };
     state
         .secrets_or_configs_mut(kind)
-        .insert(c.id.clone(), Arc::new(payload));
+        .insert(c.id.clone(), Arc::new(object));
     Ok(Applied::default())
 }
 
@@ -43,15 +43,15 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateSecretOrConf
     const ONLY_LABELS: &str = "only updates to Labels are allowed";
     let kind = c.kind();
     let found = state.secrets_or_configs_mut(kind).get_mut(&c.id);
-    let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
-    let name = &payload.spec.name;
+    let object = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
+    let name = &object.spec.name;
     if c.spec.name != *name {
         return Err(invalid(ONLY_LABELS));
     }
     let has_data = !c.spec.data.is_empty();
-    if has_data && c.spec.data != payload.spec.data {
-        check_replaceable(kind, &payload.spec)?;
-        if c.spec.labels.get(STACK_LABEL) != payload.spec.labels.get(STACK_LABEL) {
+    if has_data && c.spec.data != object.spec.data {
+        check_replaceable(kind, &object.spec)?;
+        if c.spec.labels.get(STACK_LABEL) != object.spec.labels.get(STACK_LABEL) {
             return Err(invalid(format!(
                 "{ONLY_LABELS}: {} {name} has other content, and is not this stack's: mark it as external, or rename it",
                 kind.as_str()
@@ -63,13 +63,13 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateSecretOrConf
             )));
         }
     }
-    check_version(&payload.meta, payload.meta.version, c.version)?;
-    let payload = Arc::make_mut(payload);
-    payload.spec.labels.clone_from(&c.spec.labels);
+    check_version(&object.meta, object.meta.version, c.version)?;
+    let object = Arc::make_mut(object);
+    object.spec.labels.clone_from(&c.spec.labels);
     if has_data {
-        store_content(payload, at, &c.spec.data);
+        store_content(object, at, &c.spec.data);
     }
-    at.touch(&mut payload.meta);
+    at.touch(&mut object.meta);
     Ok(Applied::default())
 }
 
@@ -77,19 +77,19 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateSecretOrConf
 pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateContent) -> ApplyResult {
     let kind = c.kind();
     let found = state.secrets_or_configs_mut(kind).get_mut(&c.id);
-    let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
-    if c.data.as_ref().is_some_and(|data| *data != payload.spec.data) {
-        check_replaceable(kind, &payload.spec)?;
+    let object = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
+    if c.data.as_ref().is_some_and(|data| *data != object.spec.data) {
+        check_replaceable(kind, &object.spec)?;
     }
-    let payload = Arc::make_mut(payload);
+    let object = Arc::make_mut(object);
     if let Some(data) = &c.data {
-        store_content(payload, at, data);
+        store_content(object, at, data);
     }
     if c.revoke {
-        payload.old_contents.clear();
+        object.old_contents.clear();
     }
-    at.touch(&mut payload.meta);
-    let current = payload.revision;
+    at.touch(&mut object.meta);
+    let current = object.revision;
     if c.roll_out || c.revoke {
         let outdated = state.services.values().filter(|service| {
             revisions::revision_in(&service.spec.task, kind, &c.id).is_some_and(|used| used != current)
@@ -103,24 +103,24 @@ pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateCont
 
 /// Makes `data` the current content. If the same content is already stored, its revision is reused, so the
 /// tasks that use it are not replaced.
-fn store_content(payload: &mut SecretOrConfig, at: ApplyContext, data: &Bytes) {
-    payload.written_index = at.index;
-    if payload.spec.data == *data {
+fn store_content(object: &mut SecretOrConfig, at: ApplyContext, data: &Bytes) {
+    object.written_index = at.index;
+    if object.spec.data == *data {
         return;
     }
-    let known = payload.old_contents.iter().position(|old| old.data == *data);
+    let known = object.old_contents.iter().position(|old| old.data == *data);
     let revision = match known {
-        Some(index) => payload.old_contents.remove(index).revision,
+        Some(index) => object.old_contents.remove(index).revision,
         None => {
             // Base the revision on the Raft index, because a restore can roll back `last_revision` but never
             // reuses an index. The index alone is not unique, because the commands in one log entry share it.
-            payload.last_revision = at.index.max(payload.last_revision + 1);
-            payload.last_revision
+            object.last_revision = at.index.max(object.last_revision + 1);
+            object.last_revision
         }
     };
-    payload.old_contents.push(OldContent {
-        revision: std::mem::replace(&mut payload.revision, revision),
-        data: std::mem::replace(&mut payload.spec.data, data.clone()),
+    object.old_contents.push(OldContent {
+        revision: std::mem::replace(&mut object.revision, revision),
+        data: std::mem::replace(&mut object.spec.data, data.clone()),
         replaced_at: at.now,
     });
 }
@@ -143,9 +143,9 @@ fn roll_out(state: &mut ClusterState, at: ApplyContext, old: &Service) {
 
 pub fn expire_contents(state: &mut ClusterState, at: ApplyContext) -> ApplyResult {
     for (kind, id, revision) in revisions::expired(state, at.now) {
-        if let Some(payload) = state.secrets_or_configs_mut(kind).get_mut(&id).map(Arc::make_mut) {
-            payload.old_contents.retain(|old| old.revision != revision);
-            at.touch(&mut payload.meta);
+        if let Some(object) = state.secrets_or_configs_mut(kind).get_mut(&id).map(Arc::make_mut) {
+            object.old_contents.retain(|old| old.revision != revision);
+            at.touch(&mut object.meta);
         }
     }
     Ok(Applied::default())
@@ -155,8 +155,8 @@ pub fn expire_contents(state: &mut ClusterState, at: ApplyContext) -> ApplyResul
 /// `docker stack rm` succeeds at once.
 pub fn remove(state: &mut ClusterState, c: &RemoveSecretOrConfig) -> ApplyResult {
     let kind = c.kind();
-    let payload = state.secrets_or_configs(kind).get(&c.id);
-    let payload = payload.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
+    let object = state.secrets_or_configs(kind).get(&c.id);
+    let object = object.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     let uses = |spec: &ServiceSpec| references(&spec.task.container).any(|(k, r)| k == kind && r.id == c.id);
     let users: Vec<&str> = state
         .services
@@ -169,7 +169,7 @@ pub fn remove(state: &mut ClusterState, c: &RemoveSecretOrConfig) -> ApplyResult
         return Err(invalid(format!(
             "{} '{}' is in use by the following {services}: {}",
             kind.as_str(),
-            payload.spec.name,
+            object.spec.name,
             users.join(", ")
         )));
     }

@@ -22,23 +22,17 @@ use crate::secret_config::{check_references, revisions};
 use crate::state::*;
 
 /// Log2 of the number of rows in a published service's load-balancing table. A node stores the table only if
-/// it has space for it.
+/// the node has enough space.
 const ROWS_LOG2: u32 = 12;
 /// The id of the algorithm that fills the load-balancing table: 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> ApplyResult {
-    let is_second = gateway::is_gateway(&c.spec);
-    if let Some(first) = gateway::gateway(state).filter(|_| is_second) {
-        return Err(name_conflict("gateway", &first.spec.name));
+    let is_gateway = gateway::is_gateway(&c.spec);
+    if is_gateway && let Some(existing) = gateway::gateway(state) {
+        return Err(name_conflict("gateway", &existing.spec.name));
     }
-    cron::check_service(state, &c.spec)?;
-    check_networks(state, &c.spec)?;
-    policy::check_service(state, &c.spec)?;
-    floating_ip::check_labels(state, &c.spec, None)?;
-    check_port_conflicts(state, &c.spec, ServiceId::NONE)?;
-    check_port_limit(state, &c.spec, ServiceId::NONE)?;
-    check_references(state, &c.spec.task.container)?;
+    check_spec(state, &c.spec, None)?;
     let name = &c.spec.name;
     if state.service_named(name).is_some() || state.services.contains_key(&c.id) {
         return Err(name_conflict("service", name));
@@ -73,7 +67,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     service.vips = allocate_vips(state, at, &service)?;
     state.services.insert(c.id.clone(), Arc::new(service));
     name_bindings::update(state, &c.id);
-    if gateway::is_gateway(&c.spec) {
+    if is_gateway {
         save_gateway(state, None);
     }
     Ok(Applied::default())
@@ -139,13 +133,7 @@ fn with_spec(
     old: &Service,
     mut spec: ServiceSpec,
 ) -> Result<Service, Rejection> {
-    cron::check_service(state, &spec)?;
-    check_networks(state, &spec)?;
-    policy::check_service(state, &spec)?;
-    floating_ip::check_labels(state, &spec, Some(&old.spec))?;
-    check_port_conflicts(state, &spec, &old.id)?;
-    check_port_limit(state, &spec, &old.id)?;
-    check_references(state, &spec.task.container)?;
+    check_spec(state, &spec, Some(old))?;
     revisions::replace_missing(state, &mut spec);
     let mut service = old.clone();
     if spec != old.spec {
@@ -166,8 +154,8 @@ fn quarantine_vips(state: &mut ClusterState, at: ApplyContext, old: &Service, ne
 }
 
 /// Returns the service rolled back to its previous spec, with the update status of `next`. The failed spec is
-/// dropped, so nobody can roll back to it. If the rollback is impossible, for example because a network was
-/// removed, the update is paused instead.
+/// dropped, so no later rollback restores it. If the rollback is impossible, for example because a network
+/// was removed, the update is paused instead.
 pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone();
     let spec = spec.ok_or_else(|| failed_precondition("no previous spec is available"));
@@ -223,6 +211,22 @@ fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     }
 }
 
+/// Checks a spec against the swarm's state. `old` is the service that gets the spec, unless it is new.
+fn check_spec(state: &ClusterState, spec: &ServiceSpec, old: Option<&Service>) -> Result<(), Rejection> {
+    let id = old.map_or(ServiceId::NONE, |old| &old.id);
+    cron::check_service(state, spec)?;
+    check_networks(state, spec)?;
+    policy::check_service(state, spec)?;
+    floating_ip::check_labels(state, spec, old.map(|old| &old.spec))?;
+    check_port_conflicts(state, spec, id)?;
+    check_port_limit(state, spec, id)?;
+    check_references(state, &spec.task.container)
+}
+
+fn requested_ports(spec: &ServiceSpec) -> &[PortConfig] {
+    spec.endpoint.as_ref().map_or(&[], |endpoint| &endpoint.ports)
+}
+
 fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     let requested = networks_of(spec).iter();
     for requested in requested.filter(|n| predefined_name(&n.target).is_none()) {
@@ -237,8 +241,7 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
             )));
         }
     }
-    let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    if uses_ingress(requested) && state.ingress().is_none() {
+    if uses_ingress(requested_ports(spec)) && state.ingress().is_none() {
         return Err(failed_precondition(
             "service needs ingress network, but no ingress network is present",
         ));
@@ -255,8 +258,7 @@ fn check_port_conflicts(
     spec: &ServiceSpec,
     service_id: &ServiceId,
 ) -> Result<(), Rejection> {
-    let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    let requested = requested.iter().filter(|p| p.published_port != 0);
+    let requested = requested_ports(spec).iter().filter(|p| p.published_port != 0);
     let requested: BTreeMap<(i32, u32), &PortConfig> =
         requested.map(|p| ((p.protocol, p.published_port), p)).collect();
     if requested.is_empty() {
@@ -289,7 +291,7 @@ fn check_port_conflicts(
 /// Returns the spec's ports. A mesh port without a published number keeps its earlier number or gets a free
 /// dynamic port.
 fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Rejection> {
-    let requested: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
+    let requested = requested_ports(&service.spec);
     if requested.iter().all(|p| p.published_port != 0) {
         return Ok(requested.to_vec());
     }

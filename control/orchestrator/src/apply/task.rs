@@ -83,10 +83,10 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
                 let Ok(desired) = TaskState::try_from(step.desired_state) else {
                     continue;
                 };
-                let was_wanted = state.tasks.get(&step.id).is_some_and(|t| occupies_slot(t));
+                let occupied_slot = state.tasks.get(&step.id).is_some_and(|t| occupies_slot(t));
                 task_teardown::raise_desired_state(state, at, &step.id, desired);
                 if let (Some(context), Some(task)) = (&mut context, state.tasks.get(&step.id))
-                    && was_wanted
+                    && occupied_slot
                     && !should_run(task)
                 {
                     context.release_slot(task);
@@ -345,17 +345,14 @@ pub(super) fn disconnect_gateway(state: &mut ClusterState, at: ApplyContext, net
 }
 
 fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
-    let found = state.nodes.get(&step.node_id).zip(state.tasks.get(&step.id));
-    // Check the node again: an earlier step of this plan may have placed one of the task's volumes on another
-    // node.
-    let is_eligible = found.is_some_and(|(node, task)| {
-        node.state() == NodeState::Ready
-            && imported_services::is_available(state, node, task)
-            && DataPlacement::for_task(state, task).allows(&node.id)
-    });
-    let Some(task) = state.tasks.get(&step.id) else {
+    let (Some(node), Some(task)) = (state.nodes.get(&step.node_id), state.tasks.get(&step.id)) else {
         return;
     };
+    // Check the node again: an earlier step of this plan may have placed one of the task's volumes on another
+    // node.
+    let is_eligible = node.state() == NodeState::Ready
+        && imported_services::is_available(state, node, task)
+        && DataPlacement::for_task(state, task).allows(&node.id);
     let node_matches = task.node_id.is_empty() || task.preassigned && task.node_id == step.node_id;
     let is_assignable = task.status.state == TaskState::Pending as i32 && node_matches && should_run(task);
     if !is_eligible || !is_assignable {
@@ -460,7 +457,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         }
         at.touch(&mut task.meta);
         if had_addresses && !holds_addresses(&task) {
-            task_teardown::quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
+            task_teardown::quarantine_addresses(state, &task.networks, &Quarantine::free(at.now));
         }
         state.tasks.insert(report.task_id.clone(), Arc::new(task));
     }

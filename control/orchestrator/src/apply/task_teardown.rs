@@ -27,7 +27,7 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &Task
     task.desired_state = desired as i32;
     at.touch(&mut task.meta);
     if had_addresses && !holds_addresses(&task) {
-        quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
+        quarantine_addresses(state, &task.networks, &Quarantine::free(at.now));
     }
     state.tasks.insert(id.clone(), Arc::new(task));
 }
@@ -44,11 +44,8 @@ pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     }
     state.tasks.remove(id);
     if holds_addresses(&task) {
-        quarantine_task_addresses(
-            state,
-            &task,
-            &Quarantine::reserved(&task.node_id, at.now + LOST_QUARANTINE_PERIOD),
-        );
+        let quarantine = Quarantine::reserved(&task.node_id, at.now + LOST_QUARANTINE_PERIOD);
+        quarantine_addresses(state, &task.networks, &quarantine);
     }
 }
 
@@ -94,7 +91,7 @@ pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     task.evicted_from = 0;
     at.touch(&mut task.meta);
     if had_addresses {
-        quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
+        quarantine_addresses(state, &task.networks, &Quarantine::free(at.now));
     }
     state.tasks.insert(id.clone(), Arc::new(task));
 }
@@ -114,13 +111,9 @@ pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &TaskId, te
     task.status.message = text.to_string();
     at.touch(&mut task.meta);
     if had_addresses {
-        quarantine_task_addresses(state, &task, &Quarantine::reserved(&task.node_id, until));
+        quarantine_addresses(state, &task.networks, &Quarantine::reserved(&task.node_id, until));
     }
     state.tasks.insert(id.clone(), Arc::new(task));
-}
-
-pub fn quarantine_task_addresses(state: &mut ClusterState, task: &Task, quarantine: &Quarantine) {
-    quarantine_addresses(state, &task.networks, quarantine);
 }
 
 pub fn quarantine_addresses(

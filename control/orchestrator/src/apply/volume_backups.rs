@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
-use super::volume_records::generation::{
+use super::volume_records::lifecycle::{
     ensure_records, start_generation, start_generation_from_backup, update,
 };
 use crate::errors::{failed_precondition, invalid, not_found};
@@ -101,9 +101,8 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, requested: &VolumeJob) 
     if let Some(reason) = busy_reason(state, &requested.node_id, &requested.volumes) {
         return Err(failed_precondition(reason));
     }
-    let is_backup = requested.kind() == VolumeJobKind::Backup;
-    if let Some(reason) =
-        invalid_data_reason(state, &requested.node_id, &requested.volumes).filter(|_| is_backup)
+    if requested.kind() == VolumeJobKind::Backup
+        && let Some(reason) = invalid_data_reason(state, &requested.node_id, &requested.volumes)
     {
         return Err(failed_precondition(reason));
     }
@@ -195,14 +194,16 @@ fn advance(
         return;
     };
     let job = Arc::make_mut(job);
-    (job.phase, job.status) = (phase as i32, status);
+    job.phase = phase as i32;
+    job.status = status;
     if job.is_active() {
         return;
     }
     let job = job.clone();
     if let (VolumeJobKind::Prune, Some(repository)) = (job.kind(), &mut state.backup_repository) {
         let repository = Arc::make_mut(repository);
-        (repository.pruned_at, repository.prune_error) = (Some(at.now), job.status.error.clone());
+        repository.pruned_at = Some(at.now);
+        repository.prune_error.clone_from(&job.status.error);
     }
     for name in &job.volumes {
         let Some(id) = local_volumes::record(state, &job.node_id, name).map(|record| record.id.clone())

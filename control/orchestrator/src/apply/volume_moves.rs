@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
-use super::volume_records::generation::{ensure_records, relocate, start_generation, update};
+use super::volume_records::lifecycle::{ensure_records, relocate, start_generation, update};
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::*;
 use crate::volume::replication::failover::has_source;
@@ -107,9 +107,10 @@ fn check_failover(
         .volume_replications
         .get(&recovery_point.replication_id)
         .filter(|replication| replication.is_complete() && is_same(replication));
-    replication
-        .map(drop)
-        .ok_or_else(|| not_found("copy", &recovery_point.replication_id))
+    if replication.is_none() {
+        return Err(not_found("copy", &recovery_point.replication_id));
+    }
+    Ok(())
 }
 
 pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> ApplyResult {
@@ -181,7 +182,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportMove) -> App
             ..stored.clone()
         },
         false => MoveStatus {
-            is_complete: stored.is_complete || reported.is_complete && phase == MovePhase::Sending,
+            is_complete: stored.is_complete || (reported.is_complete && phase == MovePhase::Sending),
             is_done: false,
             ..reported
         },

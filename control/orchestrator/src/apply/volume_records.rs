@@ -1,9 +1,9 @@
 //! Stores volume records. `volume_data/records.rs` has the rules.
 //!
-//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies users'
-//! commands. All of them change records through `generation.rs`.
+//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `user_commands.rs` applies
+//! the `skep volume` commands. All of them change records through `lifecycle.rs`.
 
-pub mod generation;
-pub mod operator;
+pub mod lifecycle;
 pub mod reports;
 pub mod tasks;
+pub mod user_commands;

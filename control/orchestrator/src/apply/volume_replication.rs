@@ -9,7 +9,7 @@ use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
 use super::volume_moves;
-use super::volume_records::generation::ensure_records;
+use super::volume_records::lifecycle::ensure_records;
 use crate::state::ClusterState;
 use crate::volume::replication::{failover, policy};
 use crate::volume_data::local_volumes;
@@ -66,7 +66,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanReplication) -> 
         }
     }
     for requested in &c.failovers {
-        let is_free = |volume: &String| {
+        let is_revoked = |volume: &String| {
             let mut leases = state.volume_leases.values();
             leases.any(|lease| {
                 !lease.is_lost
@@ -74,7 +74,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanReplication) -> 
                     && lease.covers(&requested.from, std::slice::from_ref(volume))
             })
         };
-        if requested.recovery_point.is_some() && requested.volumes.iter().all(is_free) {
+        if requested.recovery_point.is_some() && requested.volumes.iter().all(is_revoked) {
             // Ignore a refusal: it changes nothing, and the leader proposes the failover again.
             drop(volume_moves::start(
                 state,
@@ -129,9 +129,9 @@ fn put_lease(state: &mut ClusterState, at: ApplyContext, requested: &VolumeLease
     let is_next = existing.map_or(requested.terms.epoch == 1, |existing| {
         !existing.is_lost && existing.terms.epoch + 1 == requested.terms.epoch
     });
-    let is_taken =
+    let is_failing_over =
         |lease: &VolumeLease| failover::in_progress(state, &lease.node_id, &lease.terms.volumes).is_some();
-    if is_next && !is_taken(requested) && !existing.is_some_and(|existing| is_taken(existing)) {
+    if is_next && !is_failing_over(requested) && !existing.is_some_and(|existing| is_failing_over(existing)) {
         let lease = VolumeLease {
             since: at.now,
             is_armed: false,
@@ -157,32 +157,36 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication)
         // error.
         replication.standby.error.clone_from(&c.status.error);
     } else if replication.to == c.node_id {
-        // Clamp the time to the present. A standby with a future timestamp would never count as stale, and
-        // would always be preferred over other standbys.
-        let newest = c.status.at.clamp(0, at.now.max(0));
-        if replication.is_complete() && newest > replication.standby.at {
-            replication.actual_interval = newest - replication.standby.at;
+        let mut status = c.status.clone();
+        if let Some(times) = &mut status.times {
+            // Clamp the time to the present. A standby with a future timestamp would never count as stale,
+            // and would always be preferred over other standbys.
+            times.newest_at = times.newest_at.clamp(0, at.now.max(0));
+            if let Some(previous) = replication.newest_at()
+                && times.newest_at > previous
+            {
+                replication.actual_interval = times.newest_at - previous;
+            }
         }
-        replication.standby = ReplicationStatus {
-            at: newest,
-            ..c.status.clone()
-        };
+        replication.standby = status;
         update_recovery_points(replication);
     }
     Ok(Applied::default())
 }
 
 fn update_recovery_points(replication: &mut VolumeReplication) {
-    let oldest = replication.standby.oldest_at;
-    let newest = replication.standby.changed_at;
-    let is_complete = replication.is_complete();
+    let Some(times) = replication.standby.times else {
+        replication.recovery_points.clear();
+        return;
+    };
+    let oldest = times.oldest_at;
+    let newest = times.changed_at;
     replication
         .recovery_points
         .retain(|at| oldest < *at && *at < newest);
     replication.recovery_points.insert(0, oldest.min(newest));
     replication.recovery_points.push(newest);
     replication.recovery_points.dedup();
-    replication.recovery_points.retain(|_| is_complete);
     if replication.recovery_points.len() > MAX_RECOVERY_POINTS {
         // Drop the recovery point with the closest neighbours, which leaves the smallest gap.
         let gaps = replication

@@ -1,4 +1,4 @@
-//! Defines which objects each assignment depends on, so that `cache.rs` rebuilds only the assignments that
+//! Defines which objects each assignment depends on, so that `catalog.rs` rebuilds only the assignments that
 //! a change can affect.
 
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ impl<'a> StaleSet<'a> {
         let moves = moves.filter(|volume_move| {
             old.volume_moves.get(&volume_move.id) != new.volume_moves.get(&volume_move.id)
         });
-        let payloads = changed(&old.secrets, &new.secrets)
+        let secrets_and_configs = changed(&old.secrets, &new.secrets)
             .into_iter()
             .chain(changed(&old.configs, &new.configs));
         let spec =
@@ -68,7 +68,7 @@ impl<'a> StaleSet<'a> {
         let keys = keys
             .chain(stale.networks.iter().map(|id| (By::Network, id.as_str())))
             .chain(respecified.map(|id| (By::Service, id.as_str())))
-            .chain(payloads.map(|id| (By::SecretOrConfig, id.as_str())))
+            .chain(secrets_and_configs.map(|id| (By::SecretOrConfig, id.as_str())))
             .chain(moves.map(|volume_move| (By::Node, volume_move.from.as_str())));
         for (by, id) in keys {
             // The assignment of an ended task depends only on the task and on its node.

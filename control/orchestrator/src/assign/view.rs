@@ -68,9 +68,10 @@ impl View {
         add_encoded(encoded, &self.deny_list, &new.deny_list);
         add_encoded(encoded, &self.node.tasks, &new.node.tasks);
         add_encoded(encoded, &self.node.ended, &new.node.ended);
+        // The peers whose WireGuard keys this node may have gained or lost.
         let mut partners = BTreeSet::new();
         let absent = NetworkAssignments::default();
-        let nobody = Records::default();
+        let no_peers = Records::default();
         for (old, new) in changed_networks(&self.networks, &new.networks) {
             encoded.add(
                 old.map(|network| &network.network),
@@ -80,8 +81,8 @@ impl View {
             let new = new.unwrap_or(&absent);
             add_encoded(encoded, &old.services, &new.services);
             add_encoded(encoded, &old.endpoints, &new.endpoints);
-            let old = old.encryption_peers().unwrap_or(&nobody);
-            let new = new.encryption_peers().unwrap_or(&nobody);
+            let old = old.encryption_peers().unwrap_or(&no_peers);
+            let new = new.encryption_peers().unwrap_or(&no_peers);
             partners.extend(old.changes_to(new).map(|(node_id, ..)| node_id));
         }
         if self.is_mesh_encrypted() != new.is_mesh_encrypted() {

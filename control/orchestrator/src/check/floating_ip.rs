@@ -25,15 +25,14 @@ pub fn validate_spec(spec: &FloatingIpSpec) -> Result<(), Rejection> {
 
 /// Checks that a floating IP is a valid host address in its subnet.
 fn validate_address(text: &str) -> Result<(), Rejection> {
-    let not_cidr_error = || {
-        invalid(format!(
-            "invalid floating IP '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
-        ))
-    };
     let net = match text.parse::<IpNet>() {
         Ok(IpNet::V4(net)) => net,
         Ok(IpNet::V6(net)) => return validate_address_v6(net),
-        Err(_) => return Err(not_cidr_error()),
+        Err(_) => {
+            return Err(invalid(format!(
+                "invalid floating IP '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
+            )));
+        }
     };
     let address = net.addr();
     let reject = |what: &str| {

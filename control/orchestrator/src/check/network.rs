@@ -6,9 +6,10 @@
 use ipnet::IpNet;
 use skep_model::*;
 
+use super::service::validate_name;
 use crate::apply::network::{has_ipv6, requested_vni};
 use crate::errors::invalid;
-use crate::{ipam, validate};
+use crate::ipam;
 
 /// The smallest MTUs that a network may have. Each is the minimum MTU of IPv4 (RFC 791) or IPv6 (RFC 8200),
 /// plus 50 bytes for the outer headers.
@@ -16,7 +17,7 @@ const MIN_MTU: u32 = 68 + 50;
 const MIN_MTU_V6: u32 = 1280 + 50;
 
 pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
-    validate::name(&spec.name)?;
+    validate_name(&spec.name)?;
     if spec.ingress && spec.attachable {
         return Err(invalid("ingress network cannot be attachable"));
     }

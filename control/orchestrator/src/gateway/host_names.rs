@@ -74,8 +74,8 @@ impl<'a> HostIndex<'a> {
     pub fn resolve_for_service(&self, service: &'a Service) -> BTreeMap<String, HostResolution> {
         let spec = &service.spec;
         let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
-            let networks = networks_of(spec).iter().map(|network| &network.target);
-            let (networks, stack): (Vec<&NetworkId>, _) = (networks.collect(), stack_of(spec));
+            let networks: Vec<&NetworkId> = networks_of(spec).iter().map(|network| &network.target).collect();
+            let stack = stack_of(spec);
             let host = self
                 .find(&name, networks.clone(), Some(stack))
                 .or_else(|| self.find_bound(&name, &networks, service))

@@ -88,7 +88,7 @@ fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timesta
                 .unwrap_or_else(|| "sending the changes takes that long".to_string());
             format!(
                 "the standby copy of {subject} is {} old: {reason}",
-                format_age(now.saturating_sub(replication.standby.at) / SECOND)
+                format_age(now.saturating_sub(replication.newest_at()?) / SECOND)
             )
         }
         Some(_) => return None,
@@ -160,7 +160,7 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
     let volumes = group.volumes.join(", ");
     let from = state.name_of_node(group.node_id);
     let to = state.name_of_node(&replication.to);
-    let age = format_age(now.saturating_sub(replication.standby.at) / SECOND);
+    let age = format_age(now.saturating_sub(replication.newest_at()?) / SECOND);
     let mut text = format!("{from} is down, and has {volumes}. {to} has a standby copy that is {age} old");
     match (
         failover::propose(state, group.node_id, &group.volumes),

@@ -36,8 +36,8 @@ pub struct Usage {
 #[derive(Default)]
 struct NetworkAddresses {
     used: BTreeSet<IpAddr>,
-    /// Recently freed addresses, each with the end of its quarantine. Until then, it is reused only as a last
-    /// resort.
+    /// Recently freed addresses, each with the end of its quarantine. Until then, the address is reused only
+    /// as a last resort.
     quarantined: BTreeMap<IpAddr, Timestamp>,
     /// The quarantined addresses that are still free, sorted by the end of their quarantine.
     queue: BTreeSet<(Timestamp, IpAddr)>,
@@ -116,6 +116,7 @@ impl NetworkAddresses {
         }
     }
 
+    /// Whether the address is neither in use nor quarantined.
     fn is_fresh(&self, address: &IpAddr) -> bool {
         !self.used.contains(address) && !self.quarantined.contains_key(address)
     }

@@ -1,6 +1,6 @@
 //! Parses lists of IP networks in labels.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
@@ -37,13 +37,9 @@ pub fn parse_network(text: &str) -> Result<IpNet, String> {
         ));
     }
     match network.addr() {
-        IpAddr::V6(address) if is_mapped(address) => Err(format!(
+        IpAddr::V6(address) if address.to_ipv4_mapped().is_some() => Err(format!(
             "'{text}' is an IPv4 address in IPv6 form: write it as IPv4"
         )),
         _ => Ok(network),
     }
-}
-
-fn is_mapped(address: Ipv6Addr) -> bool {
-    address.to_ipv4_mapped().is_some()
 }

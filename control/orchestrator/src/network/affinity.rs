@@ -12,14 +12,6 @@ pub const LABEL: &str = "skep.ingress.affinity";
 /// This label on the gateway service lists the proxies in front of the gateway.
 pub const TRUSTED_IPS_LABEL: &str = "skep.gateway.trusted-ips";
 
-fn parse(text: &str) -> Option<bool> {
-    match text {
-        "client" => Some(true),
-        "none" => Some(false),
-        _ => None,
-    }
-}
-
 /// Whether the gateway is behind a proxy. All clients then share the proxy's address, so affinity would send
 /// them all to one gateway task and might overload it.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
@@ -29,6 +21,9 @@ fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
 
 /// Whether the service has client affinity, so that the client's address alone selects the task.
 pub fn is_by_client(spec: &ServiceSpec) -> bool {
-    let requested = spec.labels.get(LABEL).and_then(|text| parse(text));
-    requested.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
+    match spec.labels.get(LABEL).map(String::as_str) {
+        Some("client") => true,
+        Some("none") => false,
+        _ => gateway::is_gateway(spec) && !is_behind_a_proxy(spec),
+    }
 }

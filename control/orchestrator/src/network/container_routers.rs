@@ -31,7 +31,7 @@ pub fn overlaps(network: IpNet, other: IpNet) -> bool {
 
 fn parse(text: &str) -> Result<Vec<Address>, String> {
     let networks = parse_networks(text)?;
-    if !(1..=MAX_NETWORKS).contains(&networks.len()) {
+    if networks.len() > MAX_NETWORKS {
         return Err(format!("expected 1 to {MAX_NETWORKS} networks"));
     }
     for network in &networks {

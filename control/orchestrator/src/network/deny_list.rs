@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use skep_model::*;
 
 use super::affinity::TRUSTED_IPS_LABEL;
+use super::container_routers::overlaps;
 use crate::state::{ClusterState, node_name};
 use crate::{gateway, labels};
 
@@ -69,10 +70,7 @@ pub fn exemption_warnings(state: &ClusterState, added: &[IpNet]) -> Vec<String> 
         }
     }
     for proxy in trusted_proxies(state) {
-        if added
-            .iter()
-            .any(|ban| ban.contains(&proxy) || proxy.contains(ban))
-        {
+        if added.iter().any(|ban| overlaps(*ban, proxy)) {
             warnings.push(format!("{proxy} stays allowed: it is in {TRUSTED_IPS_LABEL}"));
         }
     }

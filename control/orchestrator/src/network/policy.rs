@@ -54,13 +54,13 @@ pub fn set_isolation(labels: &mut Labels, isolation: Option<&NetworkIsolation>) 
 /// Checks that a network's isolation can be enforced.
 pub fn check_network(spec: &NetworkSpec) -> Result<(), Rejection> {
     let name = &spec.name;
+    if spec.labels.contains_key(PROXY_LABEL) && !spec.labels.contains_key(ISOLATE_LABEL) {
+        return Err(invalid(format!(
+            "label {PROXY_LABEL} has no effect without {ISOLATE_LABEL}"
+        )));
+    }
     if isolation(&spec.labels).is_none() {
-        return match spec.labels.contains_key(PROXY_LABEL) && !spec.labels.contains_key(ISOLATE_LABEL) {
-            true => Err(invalid(format!(
-                "label {PROXY_LABEL} has no effect without {ISOLATE_LABEL}"
-            ))),
-            false => Ok(()),
-        };
+        return Ok(());
     }
     if spec.is_node_local() {
         let driver = &spec.driver;

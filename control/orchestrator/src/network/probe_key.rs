@@ -24,11 +24,11 @@ pub fn next_step(state: &ClusterState, applied: &BTreeMap<NodeId, u64>) -> Optio
         None => cluster.is_probe_key_exposed.then_some(0),
         // Another node left before anybody signed with the new key. That node may know the new key, so the
         // rotation starts again.
-        Some(change) if cluster.is_probe_key_exposed && !change.is_new_key_active => Some(change.since),
-        Some(change) => lagging_nodes(state, applied, change.since)
+        Some(rotation) if cluster.is_probe_key_exposed && !rotation.is_new_key_active => Some(rotation.since),
+        Some(rotation) => lagging_nodes(state, applied, rotation.since)
             .next()
             .is_none()
-            .then_some(change.since),
+            .then_some(rotation.since),
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{Round, Services};
+use super::update;
 use crate::constraint::{self, Constraint};
 use crate::generic_resources::ResourcePool;
 use crate::scheduler::node_info::reserved;
@@ -29,7 +30,7 @@ struct FreeResources {
 /// node can become overbooked only when the node itself changes.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_resources: bool) {
     let mut free: BTreeMap<&NodeId, FreeResources> = BTreeMap::new();
-    let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
+    let mut parsed: BTreeMap<(&ServiceId, u64), Option<Vec<Constraint>>> = BTreeMap::new();
     for task in oldest_first(round, services) {
         let is_active = |node: &&Node| node.spec.availability() == Availability::Active;
         let Some(node) = round.node(task).filter(is_active) else {
@@ -38,7 +39,7 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
         let (spec, version) = effective_spec(round.state, task);
         let constraints = parsed
             .entry((&task.service_id, version))
-            .or_insert_with(|| constraint::parse_all(constraints_of(spec)));
+            .or_insert_with(|| constraint::parse_all(spec.constraints()));
         let met = constraints.as_ref().is_none_or(|all| {
             constraint::all_met(all, node)
                 || task.volume_node == node.id && local_volumes::is_unpinned(round.state, task, all, node)
@@ -58,18 +59,12 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
 /// changes do not replace the task. A task that an update has yet to replace is checked against its own spec,
 /// so that evictions do not bypass the update's pace.
 fn effective_spec<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
-    let settled = |service: &Service| {
-        let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
-        task.spec_version == service.spec_version || matches!(update, "completed" | "rollback_completed")
-    };
+    let settled =
+        |service: &Service| task.spec_version == service.spec_version || update::is_complete(service);
     match state.services.get(&task.service_id).filter(|s| settled(s)) {
         Some(service) => (&service.spec.task, service.spec_version),
         None => (&task.spec, task.spec_version),
     }
-}
-
-fn constraints_of(spec: &TaskSpec) -> &[String] {
-    spec.placement.as_ref().map_or(&[], |p| &p.constraints)
 }
 
 /// Lists the assigned, unfinished tasks that should run and have a reservation or a constraint. The oldest
@@ -83,8 +78,8 @@ fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a T
             && !round.touched.contains(&task.id)
             && (reserved(&task.spec) != (0, 0)
                 || !task.generic.is_empty()
-                || !constraints_of(&task.spec).is_empty()
-                || !constraints_of(effective_spec(round.state, task).0).is_empty())
+                || !task.spec.constraints().is_empty()
+                || !effective_spec(round.state, task).0.constraints().is_empty())
     };
     let tasks = services.slots().flat_map(|(_, slot)| slot).copied();
     let mut tasks: Vec<&Task> = tasks.filter(needs_check).collect();

@@ -14,7 +14,7 @@ use skep_model::*;
 use crate::floating_ip::{Candidates, MAX_OWNERS, ServiceIndex, candidates};
 use crate::state::ClusterState;
 
-/// The maximum number of observers per address. Observers are the nodes that grant the lease on an address.
+/// The maximum number of observers per address.
 const MAX_OBSERVERS: usize = 7;
 
 /// A floating IP whose failover order is being computed.
@@ -29,12 +29,12 @@ struct Ranking<'a> {
 
 /// Computes the failover order and the observers of every floating IP. Returns only the results that differ
 /// from the state.
-pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
+pub fn rank(state: &ClusterState) -> Vec<FloatingIpRank> {
     if state.floating_ips.is_empty() {
         return Vec::new();
     }
     let index = ServiceIndex::new(state);
-    let mut ranked: Vec<Ranking> = state
+    let mut rankings: Vec<Ranking> = state
         .floating_ips
         .values()
         .map(|address| Ranking {
@@ -44,19 +44,20 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
             owners: Vec::new(),
         })
         .collect();
-    ranked.sort_by_key(|r| r.address.index);
-    let primaries = spread(&ranked);
+    rankings.sort_by_key(|r| r.address.index);
+    let primaries = spread(&rankings);
+    // The number of addresses that have each pair of first and second owner.
     let mut secondary_counts: BTreeMap<(u32, u32), usize> = BTreeMap::new();
-    for (ranked, first) in ranked.iter_mut().zip(&primaries) {
-        ranked.keep_owners(*first);
-        if let [first, second, ..] = ranked.owners.as_slice() {
+    for (ranking, first) in rankings.iter_mut().zip(&primaries) {
+        ranking.keep_owners(*first);
+        if let [first, second, ..] = ranking.owners.as_slice() {
             *secondary_counts.entry((*first, *second)).or_default() += 1;
         }
     }
-    for ranked in &mut ranked {
-        ranked.append_candidates(&mut secondary_counts);
+    for ranking in &mut rankings {
+        ranking.append_candidates(&mut secondary_counts);
     }
-    let ranks = ranked.into_iter().map(|r| IngressRank {
+    let ranks = rankings.into_iter().map(|r| FloatingIpRank {
         id: r.address.id.clone(),
         epoch: r.address.epoch,
         observers: select_observers(state, &r.address.observers),
@@ -65,41 +66,41 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     ranks.filter(|r| differs(state, r)).collect()
 }
 
-fn differs(state: &ClusterState, rank: &IngressRank) -> bool {
+fn differs(state: &ClusterState, rank: &FloatingIpRank) -> bool {
     let stored = state.floating_ips.get(&rank.id);
     stored.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
 }
 
 /// Chooses the first-ranked node for each address, so that the addresses are spread evenly.
-fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
+fn spread(rankings: &[Ranking]) -> Vec<Option<u32>> {
     let mut load: BTreeMap<u32, usize> = BTreeMap::new();
-    for node in ranked.iter().flat_map(|r| &r.candidates.all) {
+    for node in rankings.iter().flat_map(|r| &r.candidates.all) {
         load.insert(node.index, 0);
     }
-    let mut primaries: Vec<Option<u32>> = ranked.iter().map(|r| r.current_primary()).collect();
+    let mut primaries: Vec<Option<u32>> = rankings.iter().map(|r| r.current_primary()).collect();
     for first in primaries.iter().flatten() {
         *load.entry(*first).or_default() += 1;
     }
-    for (ranked, first) in ranked.iter().zip(&mut primaries) {
+    for (ranking, first) in rankings.iter().zip(&mut primaries) {
         if first.is_none() {
-            let chosen = ranked.least_loaded(&load);
+            let chosen = ranking.least_loaded(&load);
             *first = chosen;
             if let Some(chosen) = chosen {
                 *load.entry(chosen).or_default() += 1;
             }
         }
     }
-    balance(ranked, &mut primaries, &mut load);
+    balance(rankings, &mut primaries, &mut load);
     primaries
 }
 
 /// Balances the addresses over the nodes. An address moves if an eligible node has at least two fewer
 /// addresses than its current node. The move with the largest gap goes first. Ties go to an address that has
 /// to move anyway, then to the newest address. Each move narrows a gap, so the loop ends.
-fn balance(ranked: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
+fn balance(rankings: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
-        let moves = ranked.iter().zip(primaries.iter()).enumerate();
+        let moves = rankings.iter().zip(primaries.iter()).enumerate();
         let moves =
             moves.filter(|(_, (r, first))| !(r.is_sticky && r.address.owners.first() == first.as_ref()));
         let moves = moves.filter_map(|(nth, (r, first))| {
@@ -107,7 +108,7 @@ fn balance(ranked: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMa
             let to = r.least_loaded(load)?;
             (load_of(from) >= load_of(to) + 2).then_some((nth, from, to))
         });
-        let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != primaries[nth].as_ref();
+        let moves_anyway = |nth: usize| rankings[nth].address.owners.first() != primaries[nth].as_ref();
         let best =
             moves.max_by_key(|(nth, from, to)| (load_of(*from) - load_of(*to), moves_anyway(*nth), *nth));
         let Some((nth, from, to)) = best else {

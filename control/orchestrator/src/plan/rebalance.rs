@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{Round, Services, Slots};
+use super::update;
 use crate::failure_tracker::FailureTracker;
 use crate::placement_labels;
 use crate::scheduler::filter::TaskFilters;
@@ -19,7 +20,7 @@ use crate::state::*;
 use crate::task_diff::is_up_to_date;
 
 /// Rebalancing of a service pauses for this long after a moved task has failed.
-const FAILURE_BACKOFF: Nanos = 600 * 1_000_000_000;
+const FAILURE_BACKOFF: Nanos = 600 * SECOND;
 
 pub fn rebalance<'a>(
     round: &mut Round<'a, '_>,
@@ -52,7 +53,7 @@ pub fn rebalance<'a>(
         let Some(first) = tasks.first() else { continue };
         let filters = TaskFilters::new(round.state, first, &failures);
         let crowded = crowded_node(&filters, &nodes);
-        let task_to_move = tasks.into_iter().rfind(|t| Some(t.node_id.as_str()) == crowded);
+        let task_to_move = tasks.into_iter().rfind(|t| Some(&t.node_id) == crowded);
         if let Some(task) = task_to_move {
             round.create(CreateTask {
                 service_id: service.id.clone(),
@@ -69,7 +70,6 @@ pub fn rebalance<'a>(
 /// Whether the service may be rebalanced now. No update may be under way, and each slot must have exactly one
 /// running, current task.
 fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) -> bool {
-    let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_settled = |task: &Task| {
         task.status.state == TaskState::Running as i32
             && !round.touched.contains(&task.id)
@@ -93,7 +93,7 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
         round.wake_at(until);
         return false;
     }
-    matches!(update, "" | "completed" | "rollback_completed")
+    update::state_of(service).is_empty() || update::is_complete(service)
 }
 
 /// A branch in the tree that placement preferences form. The swarm's nodes are the leaves of that tree.
@@ -107,7 +107,8 @@ struct Branch<'a> {
 
 /// Finds a node that should give up a task. The node's branch must have at least two more tasks than another
 /// branch with free capacity.
-fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a str> {
+fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a NodeId> {
+    // For each path in the tree: the service's tasks below it, and whether a node below it has capacity.
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for info in nodes {
         let tasks = info.service_tasks(filters.service_id);
@@ -120,6 +121,7 @@ fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a 
             *fits |= has_capacity;
         }
     }
+    // The key starts with the depth, so that the search below finds the highest uneven level first.
     let mut parents: BTreeMap<(usize, &[&str]), Branch> = BTreeMap::new();
     for (path, (tasks, fits)) in &branches {
         let Some((name, above)) = path.split_last() else {
@@ -134,16 +136,17 @@ fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a 
     let uneven = parents
         .iter()
         .find(|(_, b)| b.min.zip(b.max).is_some_and(|(min, (max, _))| max >= min + 2));
-    let ((depth, path), _) = uneven?;
+    let ((_, path), _) = uneven?;
     let mut path = path.to_vec();
-    let mut depth = *depth;
     // Descend to the most crowded node in this branch.
     loop {
-        let (_, name) = parents.get(&(depth, &path[..]))?.max?;
+        let (_, name) = parents.get(&(path.len(), &path[..]))?.max?;
         path.push(name);
-        depth += 1;
-        if !parents.contains_key(&(depth, &path[..])) {
-            return nodes.iter().map(|r| r.node.id.as_str()).find(|id| *id == name);
+        if !parents.contains_key(&(path.len(), &path[..])) {
+            return nodes
+                .iter()
+                .map(|info| &info.node.id)
+                .find(|id| id.as_str() == name);
         }
     }
 }

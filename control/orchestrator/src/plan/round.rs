@@ -16,7 +16,7 @@ pub const MAX_STEPS_PER_ROUND: usize = 8 * MAX_STEPS_PER_ENTRY;
 pub struct Plan {
     pub steps: Vec<TaskStep>,
     /// The new lists of owners and observers for each floating IP whose ranking has changed.
-    pub ranks: Vec<IngressRank>,
+    pub ranks: Vec<FloatingIpRank>,
     /// The time at which the leader must plan again even if the state does not change. For example, this is
     /// when a restart delay ends, or when the address of a lost task becomes free.
     pub wake_at: Option<Timestamp>,
@@ -49,7 +49,7 @@ pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, key: SlotKey<'a>) -> &'s [&'a Task
     slots.get(&key).map_or(&[], Vec::as_slice)
 }
 
-/// All tasks, grouped by service id and then by slot or node.
+/// The tasks of the services that this round plans, grouped by service id and then by slot or node.
 pub struct Services<'a>(pub BTreeMap<&'a ServiceId, Slots<'a>>);
 
 impl<'a> Services<'a> {
@@ -70,8 +70,8 @@ pub struct Round<'a, 'n> {
     /// The id of the service that is being planned. It is empty while a planner works on all services at
     /// once.
     pub service_id: &'a ServiceId,
-    /// The iteration number of the run that is being planned. It is set only if the service has several runs
-    /// at a time.
+    /// The iteration number of the run that is being planned. It is set only for a service with a schedule,
+    /// which may have several runs at a time.
     pub job_iteration: Option<u64>,
 }
 
@@ -101,6 +101,7 @@ impl<'a> Round<'a, '_> {
         }));
     }
 
+    /// Requests another round at `when`, in which the current service is not skipped.
     pub fn wake_at(&mut self, when: Timestamp) {
         let soonest = self.plan.wake_at.map_or(when, |existing| existing.min(when));
         self.plan.wake_at = Some(soonest);

@@ -13,7 +13,7 @@ use super::round::{MAX_STEPS_PER_ROUND, Round};
 use crate::failure_tracker::FailureTracker;
 use crate::imported_services;
 use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
-use crate::scheduler::filter::{Filter, TaskFilters};
+use crate::scheduler::filter::{self, Filter, TaskFilters};
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::node_loads::Loads;
 use crate::state::{By, ClusterState, should_run};
@@ -44,9 +44,9 @@ pub(super) fn schedule<'a>(
         }
         let filters = TaskFilters::new(round.state, tasks[0], &failures);
         if let Some(reason) = filters.blocked_reason() {
-            tasks
-                .iter()
-                .for_each(|task| explain(round, task, reason.to_string()));
+            for task in tasks {
+                explain(round, task, reason.to_string());
+            }
             continue;
         }
         let (pinned, free): (Vec<&Task>, Vec<&Task>) =
@@ -158,7 +158,7 @@ fn schedule_unpinned<'a>(
         });
         if !placed {
             let nodes = infos.iter().map(|info| info.node);
-            explain(round, task, crate::scheduler::filter::explain(&failed, nodes));
+            explain(round, task, filter::explain(&failed, nodes));
         }
     }
 }
@@ -187,11 +187,7 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
             if others > 0 && !task.preassigned {
                 failed.insert(Filter::Volume, others);
             }
-            explain(
-                round,
-                task,
-                crate::scheduler::filter::explain(&failed, [info.node]),
-            );
+            explain(round, task, filter::explain(&failed, [info.node]));
         }
     }
 }
@@ -236,6 +232,7 @@ fn assign<'a>(
     }));
 }
 
+/// Shows `err` in the status of a task that stays pending.
 fn explain(round: &mut Round, task: &Task, err: String) {
     if err != task.status.err {
         let id = task.id.clone();

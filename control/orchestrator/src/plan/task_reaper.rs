@@ -6,8 +6,8 @@
 
 use skep_model::*;
 
-use super::restart;
 use super::round::{Round, Services};
+use super::{restart, update};
 use crate::state::*;
 
 const DEFAULT_HISTORY: i64 = 5;
@@ -20,13 +20,11 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
         .and_then(|c| c.spec.orchestration.task_history_limit);
     for (service_id, slot) in services.slots() {
         delete_removed(round, slot);
-        let service = round.state.services.get(service_id);
-        prune_history(
-            round,
-            slot,
-            history_limit(limit.unwrap_or(DEFAULT_HISTORY), service.map(|s| &**s)),
-            service.map(|s| &**s),
-        );
+        if let Some(service) = round.state.services.get(service_id)
+            && let Some(retain) = history_limit(limit.unwrap_or(DEFAULT_HISTORY), service)
+        {
+            prune_history(round, slot, retain, service);
+        }
     }
     orphan_lost_tasks(round, services);
 }
@@ -34,8 +32,8 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
 /// The number of tasks that a slot keeps, including the live task. `None` means no limit. If restart attempts
 /// are limited, the slot keeps one old task for each allowed attempt, because attempts are counted from the
 /// history.
-fn history_limit(limit: i64, service: Option<&Service>) -> Option<usize> {
-    match service.map_or(0, max_attempts) {
+fn history_limit(limit: i64, service: &Service) -> Option<usize> {
+    match max_attempts(service) {
         0 => usize::try_from(limit).ok(),
         attempts => usize::try_from(attempts.saturating_add(1)).ok(),
     }
@@ -54,8 +52,8 @@ fn delete_removed(round: &mut Round, slot: &[&Task]) {
         .iter()
         .filter(|t| t.desired_state >= TaskState::Remove as i32)
     {
-        let nobody_runs_it = !is_assigned(task) || has_ended(task) || !round.state.may_run(&task.node_id);
-        if nobody_runs_it {
+        let is_stopped = !is_assigned(task) || has_ended(task) || !round.state.may_run(&task.node_id);
+        if is_stopped {
             round.add_step(TaskAction::Delete(task.id.clone()));
         }
     }
@@ -63,9 +61,8 @@ fn delete_removed(round: &mut Round, slot: &[&Task]) {
 
 /// Returns the number that identifies the service's running update or rollback, or 0 if neither is running.
 fn active_update(service: &Service) -> u64 {
-    let status = service.update_status.as_ref().map(|s| s.state.as_str());
-    match (status, service.update_progress) {
-        (Some("updating" | "rollback_started"), Some(progress)) => progress.number,
+    match (update::state_of(service), service.update_progress) {
+        ("updating" | "rollback_started", Some(progress)) => progress.number,
         _ => 0,
     }
 }
@@ -73,15 +70,7 @@ fn active_update(service: &Service) -> u64 {
 /// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of
 /// the running update stay too, because they record the update's result. If N restart attempts are allowed,
 /// the last N failed attempts also stay.
-fn prune_history<'a>(
-    round: &mut Round<'a, '_>,
-    slot: &[&'a Task],
-    retain: Option<usize>,
-    service: Option<&Service>,
-) {
-    let (Some(retain), Some(service)) = (retain, service) else {
-        return;
-    };
+fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize, service: &Service) {
     let Some((newest, older)) = slot.split_last() else {
         return;
     };

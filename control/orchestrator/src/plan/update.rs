@@ -34,12 +34,12 @@ use crate::update_settings;
 
 /// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the
 /// delay plus this margin.
-const MONITOR_MARGIN: Nanos = 1_000_000_000;
+const MONITOR_MARGIN: Nanos = SECOND;
 
 /// With `start-first`, the max time that the update waits for an old task to end before it replaces the next
 /// task. The update waits because a published port's load-balancing table can hold only one draining task. A
 /// second draining task would lose its recent connections.
-const MAX_DRAIN_WAIT: Nanos = 5_000_000_000;
+const MAX_DRAIN_WAIT: Nanos = 5 * SECOND;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no
 /// update is under way.
@@ -63,7 +63,7 @@ pub struct Update<'a> {
     /// `--update-parallelism`.
     in_flight: usize,
     /// The ids of the outdated tasks that are replaced in this round.
-    batch: BTreeSet<&'a str>,
+    batch: BTreeSet<&'a TaskId>,
 }
 
 impl<'a> Update<'a> {
@@ -119,8 +119,7 @@ impl<'a> Update<'a> {
     /// Whether an update may make progress. A paused update resumes only when the spec changes again. A
     /// completed update does not retry the slots that it failed to update.
     fn may_proceed(&self) -> bool {
-        let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
-        matches!(state, "" | "updating" | "rollback_started")
+        matches!(state_of(self.service), "" | "updating" | "rollback_started")
     }
 
     fn is_new(&self, task: &Task) -> bool {
@@ -181,7 +180,7 @@ impl<'a> Update<'a> {
             Ok(number) => number,
         };
         let free = parallelism.saturating_sub(self.in_flight);
-        self.batch = self.outdated.iter().take(free).map(|t| t.id.as_str()).collect();
+        self.batch = self.outdated.iter().take(free).map(|t| &t.id).collect();
         false
     }
 
@@ -224,7 +223,7 @@ impl<'a> Update<'a> {
 
     /// Whether [`Update::advance`] replaces the task in this round.
     pub fn is_in_batch(&self, task: &Task) -> bool {
-        self.batch.contains(task.id.as_str())
+        self.batch.contains(&task.id)
     }
 
     /// Replaces the next batch of tasks. Marks the update as complete when nothing is left to do.
@@ -262,6 +261,16 @@ impl<'a> Update<'a> {
         }
         until <= round.now
     }
+}
+
+/// The state of the service's latest update, such as `updating`. Empty if the service has no update status.
+pub fn state_of(service: &Service) -> &str {
+    service.update_status.as_ref().map_or("", |status| &status.state)
+}
+
+/// Whether the service's latest update or rollback has completed.
+pub fn is_complete(service: &Service) -> bool {
+    matches!(state_of(service), "completed" | "rollback_completed")
 }
 
 /// Whether the slot is still waiting for a task to come up, after this update or an earlier one stopped the

@@ -63,7 +63,7 @@ pub fn advance(round: &mut Round) {
             stop_tasks(round, node_id, std::slice::from_ref(&record.name));
         }
     }
-    // Recover a missing volume only if a task needs it. Somebody may have removed the volume on purpose, to
+    // Recover a missing volume only if a task needs it. A user may have removed the volume on purpose, to
     // free disk space.
     let is_waiting = |task: &Task| should_run(task) && task.status.state() < TaskState::Running;
     for record in state.volumes.marked(By::Unavailable) {
@@ -168,16 +168,16 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a NodeId, names: &'a [St
         let Some(service) = service.filter(|_| !round.touched.contains(&task.id)) else {
             continue;
         };
-        let tasks = state.tasks.values().map(|other| &**other);
-        let slot: Vec<&Task> = tasks
-            .filter(|other| other.service_id == task.service_id && slot_key_of(other) == slot_key_of(task))
-            .collect();
         round.set_desired_state(task, TaskState::Shutdown);
         // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one
         // new task.
-        let has_successor =
-            |other: &&Task| should_run(other) && other.id != task.id && !round.touched.contains(&other.id);
-        if !slot.iter().any(has_successor) {
+        let has_successor = state.tasks.by(By::Service, &task.service_id).any(|other| {
+            slot_key_of(other) == slot_key_of(task)
+                && should_run(other)
+                && other.id != task.id
+                && !round.touched.contains(&other.id)
+        });
+        if !has_successor {
             round.create(slot::new_task(service, slot_key_of(task), true));
         }
     }

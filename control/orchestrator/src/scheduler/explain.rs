@@ -79,7 +79,6 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
     let node = info.node;
     let name = node_name(node);
     let service = &task.service.name;
-    let placement = task.spec.placement.as_ref();
     match filter {
         Filter::Ready => unavailable(node),
         Filter::Connectivity => reason(
@@ -97,8 +96,7 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
             format!("docker plugin install on {name}"),
         ),
         Filter::Constraint => {
-            let texts = placement.map_or(&[][..], |p| &p.constraints);
-            let (text, actual) = constraint::first_unmet(texts, node).unwrap_or_default();
+            let (text, actual) = constraint::first_unmet(task.spec.constraints(), node).unwrap_or_default();
             let actual = if actual.is_empty() { "nothing" } else { actual };
             let key = text.split(['=', '!']).next().unwrap_or_default().trim();
             let remedy = match key.strip_prefix("node.labels.") {
@@ -117,7 +115,7 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
         }
         Filter::HostPort => port_conflict(state, task, node),
         Filter::MaxReplicas => {
-            let max_replicas = placement.map_or(0, |p| p.max_replicas);
+            let max_replicas = task.spec.placement.as_ref().map_or(0, |p| p.max_replicas);
             reason(
                 format!("it has as many tasks of the service as it may, {max_replicas}"),
                 format!(
@@ -176,14 +174,14 @@ fn missing_resources(task: &Task, info: &NodeInfo) -> String {
     let mut texts = Vec::new();
     if nano_cpus > info.nano_cpus {
         texts.push(format!(
-            "{} CPUs, and has {} left",
+            "the task reserves {} CPUs, and the node has {} left",
             cpus(nano_cpus),
             cpus(info.nano_cpus)
         ));
     }
     if memory > info.memory {
         texts.push(format!(
-            "{} MiB, and has {} left",
+            "the task reserves {} MiB, and the node has {} left",
             mebibytes(memory),
             mebibytes(info.memory)
         ));
@@ -193,18 +191,18 @@ fn missing_resources(task: &Task, info: &NodeInfo) -> String {
             .iter()
             .map(|request| request.kind.as_str());
         let kinds: Vec<&str> = kinds.collect();
-        texts.push(format!("{}, and has too few left", kinds.join(" and ")));
+        texts.push(format!(
+            "the task reserves {}, and the node has too few left",
+            kinds.join(" and ")
+        ));
     }
-    format!("it is asked for {}", texts.join("; for "))
+    texts.join("; ")
 }
 
 /// Builds the reason for a host port conflict. The text names the service that already uses the port.
 fn port_conflict(state: &ClusterState, task: &Task, node: &Node) -> Reason {
-    let on_node = state.tasks.values();
-    let mut on_node =
-        on_node.filter(|other| other.node_id == node.id && is_assigned(other) && !has_ended(other));
     let requested: Vec<(i32, u32)> = host_ports(task).collect();
-    let conflict = on_node.find_map(|other| {
+    let conflict = state.tasks.by(By::LiveOn, &node.id).find_map(|other| {
         let port = host_ports(other).find(|port| requested.contains(port))?;
         Some((other.service.name.as_str(), port.1))
     });

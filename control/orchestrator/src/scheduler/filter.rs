@@ -74,8 +74,7 @@ impl Filter {
 }
 
 /// Builds the error for a task that fits on no node. The most common reason comes first, as in Swarm. If a
-/// node reports that it cannot work, the error includes the node's message, so that the user need not look it
-/// up.
+/// node reports that it cannot work, the error includes the node's message, which saves the user a lookup.
 pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
     let text = reasons(failed);
     if !failed.contains_key(&Filter::Ready) {
@@ -110,7 +109,7 @@ pub struct TaskFilters<'a> {
     stays_with_data: bool,
     /// The node with the task's data, if `skep.volume.unpin` lets the task run there despite constraints that
     /// pin it to another node.
-    unpinned_on: Option<&'a str>,
+    unpinned_on: Option<&'a NodeId>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,
     /// Whether the task must avoid nodes that the overlay network cannot reach. Computed lazily when the
@@ -122,8 +121,7 @@ pub struct TaskFilters<'a> {
 impl<'a> TaskFilters<'a> {
     pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a FailureCounts<'a>) -> TaskFilters<'a> {
         let service = state.services.get(&task.service_id);
-        let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
-        let constraints = constraint::parse_all(texts);
+        let constraints = constraint::parse_all(task.spec.constraints());
         let data = DataPlacement::for_task(state, task);
         let data_node = state
             .nodes
@@ -132,7 +130,7 @@ impl<'a> TaskFilters<'a> {
         let with_data = constraints.as_ref().zip(data_node);
         let unpinned = with_data.filter(|(all, node)| local_volumes::is_unpinned(state, task, all, node));
         TaskFilters {
-            unpinned_on: unpinned.map(|(_, node)| node.id.as_str()),
+            unpinned_on: unpinned.map(|(_, node)| &node.id),
             data,
             service_id: &task.service_id,
             generic: reserved_generic(&task.spec),

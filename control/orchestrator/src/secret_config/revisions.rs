@@ -29,9 +29,9 @@ pub fn revision_in(spec: &TaskSpec, kind: SecretOrConfigKind, id: &SecretOrConfi
 /// The service gets the current content if a client has sent it since the service's last update. Otherwise
 /// the service keeps its content, so that scaling a service does not undo its rollback.
 pub fn pin(state: &ClusterState, old: Option<&Service>, spec: &mut ServiceSpec) {
-    set_revisions(state, spec, |kind, payload, _| {
-        let old = old.filter(|old| old.user_version > payload.written_index)?;
-        revision_in(&old.spec.task, kind, &payload.id)
+    set_revisions(state, spec, |kind, object, _| {
+        let old = old.filter(|old| old.user_version > object.written_index)?;
+        revision_in(&old.spec.task, kind, &object.id)
     });
 }
 
@@ -58,10 +58,10 @@ fn set_revisions(
         .iter_mut()
         .map(|r| (SecretOrConfigKind::Config, r));
     for (kind, reference) in secrets.chain(configs) {
-        if let Some(payload) = state.secrets_or_configs(kind).get(&reference.id) {
-            reference.revision = choose(kind, payload, reference.revision)
-                .filter(|revision| payload.content(*revision).is_some())
-                .unwrap_or(payload.revision);
+        if let Some(object) = state.secrets_or_configs(kind).get(&reference.id) {
+            reference.revision = choose(kind, object, reference.revision)
+                .filter(|revision| object.content(*revision).is_some())
+                .unwrap_or(object.revision);
         }
     }
 }
@@ -69,8 +69,8 @@ fn set_revisions(
 /// Warns about each content that a rollback to `spec` cannot restore.
 pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let missing = references(&spec.task.container).filter(|(kind, reference)| {
-        let payload = state.secrets_or_configs(*kind).get(&reference.id);
-        payload.is_some_and(|payload| payload.content(reference.revision).is_none())
+        let object = state.secrets_or_configs(*kind).get(&reference.id);
+        object.is_some_and(|object| object.content(reference.revision).is_none())
     });
     let warnings = missing.map(|(kind, reference)| {
         format!(
@@ -86,11 +86,12 @@ pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String
 pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(SecretOrConfigKind, SecretOrConfigId, u64)> {
     let mut expired = Vec::new();
     for kind in [SecretOrConfigKind::Secret, SecretOrConfigKind::Config] {
-        for payload in state.secrets_or_configs(kind).values() {
-            for (newer, old) in payload.old_contents.iter().rev().enumerate() {
-                let is_due = newer >= MAX_OLD_CONTENTS || now.saturating_sub(old.replaced_at) >= RETENTION;
-                if is_due && !is_needed(state, kind, &payload.id, old.revision, now) {
-                    expired.push((kind, payload.id.clone(), old.revision));
+        for object in state.secrets_or_configs(kind).values() {
+            for (newer_count, old) in object.old_contents.iter().rev().enumerate() {
+                let is_due =
+                    newer_count >= MAX_OLD_CONTENTS || now.saturating_sub(old.replaced_at) >= RETENTION;
+                if is_due && !is_needed(state, kind, &object.id, old.revision, now) {
+                    expired.push((kind, object.id.clone(), old.revision));
                 }
             }
         }

@@ -18,7 +18,7 @@ pub fn run(
     root: Value,
     functions: Option<&dyn SecretFunctions>,
 ) -> Result<String, TemplateError> {
-    let mut run = Executor {
+    let mut executor = Executor {
         text,
         functions,
         variables: vec![("$".to_string(), root.clone())],
@@ -26,8 +26,8 @@ pub fn run(
         steps: 0,
         copied: 0,
     };
-    run.list(nodes, &root)?;
-    Ok(run.out)
+    executor.list(nodes, &root)?;
+    Ok(executor.out)
 }
 
 struct Executor<'a> {
@@ -110,10 +110,10 @@ impl Executor<'_> {
         dot: &Value,
     ) -> Result<(), TemplateError> {
         let outer_len = self.variables.len();
-        let commands = self.commands(&pipeline.commands, dot)?;
-        let Value::Map(map) = commands else {
+        let collection = self.commands(&pipeline.commands, dot)?;
+        let Value::Map(map) = collection else {
             let source = source_range(&pipeline.commands);
-            let text = format!("range can't iterate over {}", commands.print());
+            let text = format!("range can't iterate over {}", collection.print());
             return Err(self.fail(source.start, &source, text));
         };
         if map.is_empty() {

@@ -26,10 +26,10 @@ const FUNCTIONS: [&str; 19] = [
     "and", "or", "not", "len", "index", "slice", "print", "println", "printf", "html", "js", "urlquery",
     "eq", "ne", "lt", "le", "gt", "ge", "join",
 ];
-const PAYLOAD_FUNCTIONS: [&str; 3] = ["secret", "config", "env"];
+const SECRET_FUNCTIONS: [&str; 3] = ["secret", "config", "env"];
 
-pub fn is_known(name: &str, is_payload: bool) -> bool {
-    FUNCTIONS.contains(&name) || (is_payload && PAYLOAD_FUNCTIONS.contains(&name))
+pub fn is_known(name: &str, is_secret_or_config: bool) -> bool {
+    FUNCTIONS.contains(&name) || (is_secret_or_config && SECRET_FUNCTIONS.contains(&name))
 }
 
 /// Calls the template function `name`.

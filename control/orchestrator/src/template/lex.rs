@@ -96,6 +96,10 @@ struct Lexer<'a> {
 }
 
 impl<'a> Lexer<'a> {
+    fn error(&self, at: usize, reason: impl Into<String>) -> TemplateError {
+        syntax_error(self.text, at, reason)
+    }
+
     fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }
@@ -106,7 +110,7 @@ impl<'a> Lexer<'a> {
 
     fn skip_comment(&mut self, start: usize) -> Result<(), TemplateError> {
         let end = self.rest().find("*/");
-        let end = end.ok_or_else(|| syntax_error(self.text, start, "unclosed comment"))?;
+        let end = end.ok_or_else(|| self.error(start, "unclosed comment"))?;
         self.at += end + 2;
         Ok(())
     }
@@ -121,11 +125,7 @@ impl<'a> Lexer<'a> {
     /// Reads the closing braces. Returns true for ` -}}`, which removes the white space that follows.
     fn end(&mut self, start: usize) -> Result<bool, TemplateError> {
         if !self.is_at_end() {
-            return Err(syntax_error(
-                self.text,
-                start,
-                "comment ends before closing delimiter",
-            ));
+            return Err(self.error(start, "comment ends before closing delimiter"));
         }
         self.skip_space();
         let trims = self.rest().starts_with('-');
@@ -139,11 +139,11 @@ impl<'a> Lexer<'a> {
             self.skip_space();
             let from = self.at;
             let Some(first) = self.rest().chars().next() else {
-                return Err(syntax_error(self.text, start, "unclosed action"));
+                return Err(self.error(start, "unclosed action"));
             };
-            let token = self.token_kind(first)?;
+            let kind = self.token_kind(first)?;
             tokens.push(Token {
-                kind: token,
+                kind,
                 from,
                 to: self.at,
             });
@@ -158,8 +158,7 @@ impl<'a> Lexer<'a> {
             '"' | '\'' => self.quoted(first),
             '`' => {
                 let end = self.rest()[1..].find('`');
-                let end =
-                    end.ok_or_else(|| syntax_error(self.text, from, "unterminated raw quoted string"))?;
+                let end = end.ok_or_else(|| self.error(from, "unterminated raw quoted string"))?;
                 self.at += end + 2;
                 Ok(TokenKind::Text(self.text[from + 1..self.at - 1].to_string()))
             }
@@ -179,8 +178,7 @@ impl<'a> Lexer<'a> {
                 let sign = signs.into_iter().find(|sign| self.rest().starts_with(sign));
                 let sign = sign.ok_or_else(|| {
                     let code = u32::from(first);
-                    syntax_error(
-                        self.text,
+                    self.error(
                         from,
                         format!("unexpected unrecognized character in action: U+{code:04X} {first:?}"),
                     )
@@ -211,8 +209,7 @@ impl<'a> Lexer<'a> {
             Some(hex) => i64::from_str_radix(hex, 16),
             None => digits.parse(),
         };
-        let value =
-            value.map_err(|_| syntax_error(self.text, from, format!("bad number syntax: {text:?}")))?;
+        let value = value.map_err(|_| self.error(from, format!("bad number syntax: {text:?}")))?;
         Ok(TokenKind::Number(if text.starts_with('-') {
             -value
         } else {
@@ -234,7 +231,7 @@ impl<'a> Lexer<'a> {
                         ('\'', Some(c)) if text.chars().count() == 1 => {
                             Ok(TokenKind::Number(i64::from(u32::from(c))))
                         }
-                        ('\'', _) => Err(syntax_error(self.text, from, "malformed character constant")),
+                        ('\'', _) => Err(self.error(from, "malformed character constant")),
                         _ => Ok(TokenKind::Text(text)),
                     };
                 }
@@ -243,7 +240,7 @@ impl<'a> Lexer<'a> {
                     Some((_, 't')) => '\t',
                     Some((_, 'r')) => '\r',
                     Some((_, c @ ('\\' | '"' | '\''))) => c,
-                    _ => return Err(syntax_error(self.text, from, "invalid syntax")),
+                    _ => return Err(self.error(from, "invalid syntax")),
                 },
                 c => c,
             };
@@ -254,6 +251,6 @@ impl<'a> Lexer<'a> {
         } else {
             "character constant"
         };
-        Err(syntax_error(self.text, from, format!("unterminated {kind}")))
+        Err(self.error(from, format!("unterminated {kind}")))
     }
 }

@@ -66,10 +66,10 @@ pub enum Term {
     Pipeline(Box<Pipeline>),
 }
 
-pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
+pub fn parse(text: &str, is_secret_or_config: bool) -> Result<Vec<Node>, TemplateError> {
     let mut parser = Parser {
         text,
-        is_payload,
+        is_secret_or_config,
         segments: tokenize(text)?.into_iter(),
         variables: vec!["$".to_string()],
         depth: 0,
@@ -87,17 +87,21 @@ type Terminator = Option<(usize, String, Vec<Token>)>;
 
 struct Parser<'a> {
     text: &'a str,
-    is_payload: bool,
+    is_secret_or_config: bool,
     segments: std::vec::IntoIter<Segment>,
     variables: Vec<String>,
     depth: usize,
 }
 
 impl Parser<'_> {
+    fn error(&self, at: usize, reason: impl Into<String>) -> TemplateError {
+        syntax_error(self.text, at, reason)
+    }
+
     fn descend(&mut self, at: usize) -> Result<(), TemplateError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(syntax_error(self.text, at, "max expression depth exceeded"));
+            return Err(self.error(at, "max expression depth exceeded"));
         }
         Ok(())
     }
@@ -120,11 +124,7 @@ impl Parser<'_> {
                 "end" | "else" => return Ok((nodes, Some((at, keyword, tokens.split_off(1))))),
                 "if" | "with" | "range" => nodes.push(self.block(at, &keyword, &tokens[1..])?),
                 "define" | "template" | "block" | "break" | "continue" => {
-                    return Err(syntax_error(
-                        self.text,
-                        at,
-                        format!("{{{{{keyword}}}}} is not supported"),
-                    ));
+                    return Err(self.error(at, format!("{{{{{keyword}}}}} is not supported")));
                 }
                 _ => nodes.push(Node::Print(self.pipeline(at, &tokens)?)),
             }
@@ -159,7 +159,7 @@ impl Parser<'_> {
     /// `{{end}}`.
     fn else_branch(&mut self, keyword: &str, end: Terminator) -> Result<Vec<Node>, TemplateError> {
         let Some((at, terminator, tokens)) = end else {
-            return Err(syntax_error(self.text, self.text.len(), "unexpected EOF"));
+            return Err(self.error(self.text.len(), "unexpected EOF"));
         };
         if terminator == "end" {
             return Ok(Vec::new());
@@ -167,13 +167,13 @@ impl Parser<'_> {
         match tokens.first().map(|token| &token.kind) {
             None => match self.list()? {
                 (nodes, Some((_, terminator, _))) if terminator == "end" => Ok(nodes),
-                (_, Some((at, ..))) => Err(syntax_error(self.text, at, "expected end; found {{else}}")),
-                (_, None) => Err(syntax_error(self.text, self.text.len(), "unexpected EOF")),
+                (_, Some((at, ..))) => Err(self.error(at, "expected end; found {{else}}")),
+                (_, None) => Err(self.error(self.text.len(), "unexpected EOF")),
             },
             Some(TokenKind::Name(next)) if next == keyword && keyword != "range" => {
                 Ok(vec![self.block(at, keyword, &tokens[1..])?])
             }
-            Some(_) => Err(syntax_error(self.text, at, "unexpected words in else")),
+            Some(_) => Err(self.error(at, "unexpected words in else")),
         }
     }
 
@@ -188,11 +188,7 @@ impl Parser<'_> {
 
     fn unexpected(&self, token: &Token) -> TemplateError {
         let snippet = &self.text[token.from..token.to];
-        syntax_error(
-            self.text,
-            token.from,
-            format!("unexpected {snippet:?} in command"),
-        )
+        self.error(token.from, format!("unexpected {snippet:?} in command"))
     }
 
     /// Parses a pipeline up to a closing parenthesis or the end of the action.
@@ -233,11 +229,7 @@ impl Parser<'_> {
         if sign == "="
             && let Some(name) = names.iter().find(|name| !self.variables.contains(name))
         {
-            return Err(syntax_error(
-                self.text,
-                tokens[0].from,
-                format!("undefined variable {name:?}"),
-            ));
+            return Err(self.error(tokens[0].from, format!("undefined variable {name:?}")));
         }
         *tokens = &tokens[names.len() * 2..];
         Ok((names, sign == ":="))
@@ -252,13 +244,13 @@ impl Parser<'_> {
             operands.push(self.operand(tokens)?);
         }
         let Some(first) = operands.first() else {
-            return Err(syntax_error(self.text, at, "missing value for command"));
+            return Err(self.error(at, "missing value for command"));
         };
         let is_called = matches!(first.base, Term::Function(_));
         if operands.len() > 1 && !is_called {
             let snippet = &self.text[first.source.clone()];
             let text = format!("can't give argument to non-function {snippet}");
-            return Err(syntax_error(self.text, first.at, text));
+            return Err(self.error(first.at, text));
         }
         Ok(Command { operands })
     }
@@ -280,29 +272,23 @@ impl Parser<'_> {
             }
             TokenKind::Variable(name) if self.variables.contains(&name) => Term::Variable(name),
             TokenKind::Variable(name) => {
-                return Err(syntax_error(
-                    self.text,
-                    token.from,
-                    format!("undefined variable {name:?}"),
-                ));
+                return Err(self.error(token.from, format!("undefined variable {name:?}")));
             }
             TokenKind::Text(text) => Term::Text(text),
             TokenKind::Number(number) => Term::Number(number),
             TokenKind::Name(name) if name == "true" || name == "false" => Term::Bool(name == "true"),
-            TokenKind::Name(name) if functions::is_known(&name, self.is_payload) => Term::Function(name),
+            TokenKind::Name(name) if functions::is_known(&name, self.is_secret_or_config) => {
+                Term::Function(name)
+            }
             TokenKind::Name(name) => {
-                return Err(syntax_error(
-                    self.text,
-                    token.from,
-                    format!("function {name:?} not defined"),
-                ));
+                return Err(self.error(token.from, format!("function {name:?} not defined")));
             }
             TokenKind::Punct("(") => {
                 self.descend(token.from)?;
                 let inner = self.pipeline_prefix(token.from, tokens)?;
                 self.depth -= 1;
                 let Some((close, rest)) = tokens.split_first() else {
-                    return Err(syntax_error(self.text, token.from, "unclosed left paren"));
+                    return Err(self.error(token.from, "unclosed left paren"));
                 };
                 operand.source.end = close.to;
                 *tokens = rest;

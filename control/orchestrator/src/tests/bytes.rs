@@ -71,7 +71,7 @@ fn command_bytes() {
 }
 
 #[test]
-fn ingress_bytes() {
+fn floating_ip_bytes() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     let start = world.log.len();

@@ -7,7 +7,7 @@ use prost::Message;
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
-use crate::assign::cache::Catalog;
+use crate::assign::catalog::Catalog;
 use crate::assign::view::View;
 use crate::assign::{assign, is_withdrawn};
 use crate::network::encryption;

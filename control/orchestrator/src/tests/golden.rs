@@ -47,7 +47,7 @@ golden!(
     history,
     down_for_a_day,
     floating_ips,
-    ingress_ranks,
+    floating_ip_ranks,
     ingress_local,
     global,
     global_update,

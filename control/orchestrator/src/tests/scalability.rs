@@ -8,7 +8,7 @@ use skep_model::*;
 
 use super::catalog::received;
 use super::world::{World, node, service_spec};
-use crate::assign::cache::Catalog;
+use crate::assign::catalog::Catalog;
 use crate::assign::view::View;
 use crate::plan::plan;
 use crate::shared_map::VISITS;

@@ -7,7 +7,7 @@ use super::world::World;
 use crate::state::should_run;
 use crate::volume::data_choice::{self, Choice};
 use crate::volume_data::local_volumes;
-use crate::volume_data::records::disk_state::{DiskState, Step, step};
+use crate::volume_data::records::verify_on_node::{DiskState, Step, step};
 
 /// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
 fn saved() -> World {

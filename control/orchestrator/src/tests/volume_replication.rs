@@ -57,13 +57,13 @@ fn lead(world: &mut World) {
 /// Each standby node that is up reports a new recovery point.
 fn copy_all(world: &mut World) {
     for copy in world.state.volume_replications.clone().values() {
-        let at = world.now;
-        let oldest_at = copy.created_at;
         let status = ReplicationStatus {
             port: Some(7947),
-            at,
-            changed_at: at,
-            oldest_at,
+            times: Some(RecoveryTimes {
+                newest_at: world.now,
+                changed_at: world.now,
+                oldest_at: copy.created_at,
+            }),
             ..ReplicationStatus::default()
         };
         if world.state.may_run(&copy.to) {
@@ -256,7 +256,8 @@ fn recovery_points_survive_restart_and_are_bounded() {
         before.recovery_points.len(),
         before.actual_interval,
     );
-    assert_eq!(ends, (before.created_at, before.standby.at, 1500, 10 * SECOND));
+    let newest_at = before.newest_at().unwrap();
+    assert_eq!(ends, (before.created_at, newest_at, 1500, 10 * SECOND));
 }
 
 #[test]
@@ -439,7 +440,10 @@ fn stale_standby_does_not_displace_new_one() {
         .clone();
     let status = ReplicationStatus {
         port: Some(1),
-        at: world.now,
+        times: Some(RecoveryTimes {
+            newest_at: world.now,
+            ..RecoveryTimes::default()
+        }),
         ..ReplicationStatus::default()
     };
     accept(
@@ -587,7 +591,10 @@ fn recovery_point_with_future_timestamp_ages_normally() {
     let id = world.state.volume_replications.keys().next().unwrap().clone();
     let status = ReplicationStatus {
         port: Some(1),
-        at: i64::MAX,
+        times: Some(RecoveryTimes {
+            newest_at: i64::MAX,
+            ..RecoveryTimes::default()
+        }),
         ..ReplicationStatus::default()
     };
     accept(

@@ -122,10 +122,7 @@ fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Resul
         kind: VolumeJobKind::Restore as i32,
         node_id: record.node_id.clone(),
         volumes: replication.volumes.clone(),
-        recovery_point: Some(RecoveryPoint {
-            replication_id: replication.id.clone(),
-            at: replication.standby.at,
-        }),
+        recovery_point: replication.newest_recovery_point(),
         ..VolumeJob::default()
     }))
 }

@@ -46,7 +46,7 @@ pub struct MoveGroup<'a> {
 
 impl<'a> VolumeUsers<'a> {
     pub fn on_node(state: &'a ClusterState, node_id: &'a NodeId) -> VolumeUsers<'a> {
-        let mut newest: BTreeMap<(&str, u64), &Arc<Task>> = BTreeMap::new();
+        let mut newest: BTreeMap<(&ServiceId, u64), &Arc<Task>> = BTreeMap::new();
         let mut tasks = Vec::new();
         for task in state
             .tasks
@@ -71,15 +71,12 @@ impl<'a> VolumeUsers<'a> {
         let has_node = |task: &&&Arc<Task>| {
             local_volumes::is_live(task) || !local_volumes::node_with_data(task).is_empty()
         };
-        let active: BTreeSet<&str> = newest
+        let active: BTreeSet<&ServiceId> = newest
             .values()
             .filter(has_node)
-            .map(|task| task.service_id.as_str())
+            .map(|task| &task.service_id)
             .collect();
-        let idle = state
-            .services
-            .values()
-            .filter(|s| !active.contains(s.id.as_str()));
+        let idle = state.services.values().filter(|s| !active.contains(&s.id));
         tasks.extend(idle.filter_map(|service| placeholder_task(state, service, node_id)));
         let user = |task: Arc<Task>| VolumeUser {
             volumes: volumes_on(state, &task, node_id),
@@ -134,6 +131,7 @@ impl<'a> VolumeUsers<'a> {
             volumes.extend(user.volumes.iter().cloned());
             tasks.push(user.task.clone());
         }
+        // Whether the task mounts a path inside `dir`, or lists a parent of `dir`, but does not list `dir`.
         let touches = |user: &&VolumeUser, dir: &String| {
             let mut inside = bind_mounts::bind_sources(&user.task.spec);
             let is_inside = inside.any(|source| bind_mounts::is_within(source, dir));
@@ -222,14 +220,11 @@ impl MoveGroup<'_> {
         }
         // A directory that has a volume record may move even if no service lists it in `skep.volume.folders`.
         // A service listed it during an earlier move, and may have been removed since.
-        let is_unnamed = |volume: &&String| {
+        let is_unlisted = |volume: &&String| {
             bind_mounts::is_dir(volume) && local_volumes::record(self.state, self.node_id, volume).is_none()
         };
-        if let Some(dir) = self
-            .volumes
-            .iter()
-            .find(is_unnamed)
-            .filter(|_| self.tasks.is_empty())
+        if self.tasks.is_empty()
+            && let Some(dir) = self.volumes.iter().find(is_unlisted)
         {
             return Some(format!(
                 "no service on the node names {dir} in the label {}",
@@ -308,18 +303,18 @@ impl MoveGroup<'_> {
             ));
         }
         let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
-        let records = self.successors(to);
         let mut capacity = node_info::NodeInfo::new(state, &to.id)?;
         before.iter().for_each(|task| capacity.add(task, &[]));
-        let has_not_reported = to.state() == NodeState::Unknown && to.message.is_empty();
-        let has_not_reported = has_not_reported && to.spec.availability() == Availability::Active;
+        let has_not_reported = to.state() == NodeState::Unknown
+            && to.message.is_empty()
+            && to.spec.availability() == Availability::Active;
         let tracker = FailureTracker::default();
         let failures = tracker.by_version(0);
-        for task in &records {
-            let requirements = TaskFilters::new(state, task, &failures);
+        for task in &self.successors(to) {
+            let filters = TaskFilters::new(state, task, &failures);
             let counts =
                 |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
-            let failed_filter = requirements.failed_filters(&capacity).find(counts);
+            let failed_filter = filters.failed_filters(&capacity).find(counts);
             if let Some(filter) = failed_filter {
                 let reason = explain::explain_filter(state, task, &capacity, filter).text;
                 let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
@@ -336,10 +331,10 @@ impl MoveGroup<'_> {
 
     /// The tasks that would run on the target, one for each slot.
     fn successors(&self, to: &Node) -> Vec<Task> {
-        let slots: BTreeMap<(&str, u64), &Arc<Task>> = self
+        let slots: BTreeMap<(&ServiceId, u64), &Arc<Task>> = self
             .tasks
             .iter()
-            .map(|task| ((task.service_id.as_str(), task.slot), task))
+            .map(|task| ((&task.service_id, task.slot), task))
             .collect();
         let successor = |task: &Arc<Task>| {
             let service = self.state.services.get(&task.service_id)?;
@@ -391,7 +386,7 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Vec<MoveAssignment
             replication_id: volume_move
                 .recovery_point
                 .as_ref()
-                .map(|copy| copy.replication_id.clone()),
+                .map(|recovery_point| recovery_point.replication_id.clone()),
             id: volume_move.id.clone(),
             phase: volume_move.phase,
             is_source,

@@ -42,6 +42,7 @@ const CLUSTER_OPTIONS: [&str; 4] = [
     "--wsrep_cluster_address",
 ];
 
+/// Returns the value of the service's label, or an empty string if the label is not set.
 pub fn get<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
     spec.labels.get(name).map_or("", String::as_str)
 }
@@ -60,11 +61,10 @@ pub fn max_pause(spec: &ServiceSpec) -> Nanos {
 /// task may still cause them to be backed up.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let spec = &service.spec;
-    let name = &service.spec.name;
-    let label = BACKUP;
-    let requested = get(spec, label);
+    let name = &spec.name;
+    let requested = get(spec, BACKUP);
     if requested == OFF {
-        Some(format!("service {name} has the label {label}=off"))
+        Some(format!("service {name} has the label {BACKUP}=off"))
     } else if is_excluded_cluster(spec) {
         Some(format!(
             "service {name} is a cluster that replicates its own data, and an old copy could break it"

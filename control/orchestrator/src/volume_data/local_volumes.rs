@@ -13,7 +13,7 @@ use crate::{constraint, placement_labels};
 
 /// Returns the service's current labels. If the service was removed, returns the labels that it had when the
 /// task was created.
-fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
+pub fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
     let service = state.services.get(&task.service_id);
     service.map_or(&task.service.labels, |service| &service.spec.labels)
 }
@@ -253,12 +253,9 @@ pub struct NodeExclusion {
 /// removed. A node is also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
-    let mut exclude = |node_id: &NodeId, text: String| {
+    let mut exclude = |node_id: &NodeId, reason: String| {
         let node_id = node_id.clone();
-        exclusions.push(NodeExclusion {
-            node_id,
-            reason: text,
-        });
+        exclusions.push(NodeExclusion { node_id, reason });
     };
     for volume_move in state.volume_moves.values() {
         let (source, target) = match volume_move.phase() {
@@ -277,11 +274,11 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
             "waiting for the move of {} from {from} to {to}",
             volume_move.volumes.join(", ")
         );
-        for (node_id, _) in [(&volume_move.from, source), (&volume_move.to, target)]
-            .iter()
-            .filter(|(_, is_excluded)| *is_excluded)
-        {
-            exclude(node_id, text.clone());
+        if source {
+            exclude(&volume_move.from, text.clone());
+        }
+        if target {
+            exclude(&volume_move.to, text);
         }
     }
     for job in swapping_jobs(state).filter(|job| uses(state, task, &job.volumes)) {

@@ -28,9 +28,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 /// The time of the copy's newest change.
 fn changed_at(manager: &Node) -> Result<Option<i64>> {
     let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
-    Ok(all["copies"][0]["held"]["changed_at"]
-        .as_i64()
-        .filter(|at| *at > 0))
+    Ok(all["copies"][0]["held"]["times"]["changed_at"].as_i64())
 }
 
 fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {

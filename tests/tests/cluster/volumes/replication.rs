@@ -35,7 +35,8 @@ fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64
     let (row, _) = wait::every(POLL_INTERVAL, "a new recovery point", BACKUP_TIMEOUT, || {
         let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
         let row = &all["copies"][0];
-        ensure!(row["held"]["changed_at"].as_i64() > Some(since), "{all}");
+        let changed_at = row["held"]["times"]["changed_at"].as_i64();
+        ensure!(changed_at > Some(since), "{all}");
         Ok(Some(row.clone()))
     })?;
     let standby = fixture.nodes().iter().find(|node| row["to"] == node.name());
@@ -104,7 +105,8 @@ fn go_back(fixture: &Fixture) -> Result<()> {
         listed.matches(&format!(" ago on {}", standby.name())).count() == DATABASES.len(),
         "{listed}"
     );
-    let at = row["held"]["changed_at"].as_i64().context("no recovery point")? / 1_000_000_000;
+    let changed_at = row["held"]["times"]["changed_at"].as_i64();
+    let at = changed_at.context("no recovery point")? / 1_000_000_000;
     let at = primary
         .exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?
         .ok()?;

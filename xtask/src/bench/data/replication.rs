@@ -38,9 +38,10 @@ fn now_s() -> Result<f64> {
 fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
     let found = wait::every(POLL_INTERVAL, "a recovery point of the copy", TIMEOUT, || {
         let all: Value = serde_json::from_str(&manager.skep(&["volume", "replication", "-o", "json"])?)?;
-        let number = |key: &str| all["copies"][0]["held"][key].as_f64().unwrap_or(0.0);
-        ensure!(number("at") / 1e9 > since, "{all}");
-        Ok(Some((number("at") / 1e9, number("pause_ms") / 1e3)))
+        let held = &all["copies"][0]["held"];
+        let at = held["times"]["newest_at"].as_f64().unwrap_or(0.0) / 1e9;
+        ensure!(at > since, "{all}");
+        Ok(Some((at, held["pause_ms"].as_f64().unwrap_or(0.0) / 1e3)))
     });
     Ok(found?.0)
 }

@@ -11,7 +11,6 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_acme::core::certificate::{Certificate, bundle};
 use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
@@ -23,8 +22,8 @@ use skep_host::{say, say_error};
 use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
 
-use crate::commands::docker_api_types::Secret;
-use crate::commands::tables::table;
+use crate::commands::labeled_secrets;
+use crate::commands::tables::{join_or, table, text_or};
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
@@ -74,13 +73,11 @@ pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
         }
         CertificateCommand::Ls(output) => output.output.print(&fetch_list().await?, format_certificates),
         CertificateCommand::Rm { name } => {
-            let found = find_secrets(&name, &[CERTIFICATE_LABEL, ORDER_LABEL]).await?;
+            let found = labeled_secrets::find(&name, &[CERTIFICATE_LABEL, ORDER_LABEL]).await?;
             if found.is_empty() {
                 bail!("there is no certificate or order {name}");
             }
-            for id in found.values() {
-                remove(id).await?;
-            }
+            labeled_secrets::remove(found.into_values()).await?;
             say!("{name}");
             Ok(())
         }
@@ -99,39 +96,19 @@ fn has_expired(certificate: &Certificate) -> bool {
 /// Stores the certificate, and then removes the certificates that it replaces. Gateways see the changes in
 /// this order, so they always have a certificate.
 async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
-    let before = find_secrets(name, &[CERTIFICATE_LABEL]).await?;
+    let mut before = labeled_secrets::find(name, &[CERTIFICATE_LABEL]).await?;
     let secret = object_name("gateway", name, pem.as_bytes());
     let mut labels = json!({CERTIFICATE_LABEL: name});
     if let Some(acme) = acme {
         labels[ACME_LABEL] = json!(acme);
     }
-    if !before.contains_key(&secret) {
-        let spec = json!({"Name": secret, "Labels": labels, "Data": STANDARD.encode(pem)});
-        skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
+    let is_stored = before.remove(&secret).is_some();
+    if !is_stored {
+        labeled_secrets::create(&secret, &labels, pem.as_bytes()).await?;
     }
-    for (_, id) in before.iter().filter(|(before, _)| **before != secret) {
-        remove(id)
-            .await
-            .context("the new certificate is in use, but the old one is still there")?;
-    }
-    Ok(())
-}
-
-/// Finds the secrets in which one of `labels` has this value. Returns their ids by name.
-pub async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
-    let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
-    let has = |secret: &Secret| {
-        let mut values = labels.iter().filter_map(|label| secret.spec.labels.get(*label));
-        values.any(|found| found == value)
-    };
-    let found = secrets.into_iter().filter(has);
-    Ok(found.map(|secret| (secret.spec.name, secret.id)).collect())
-}
-
-pub async fn remove(id: &str) -> anyhow::Result<()> {
-    skep_client::delete::<IgnoredAny>(&format!("/secrets/{id}"))
+    labeled_secrets::remove(before.into_values())
         .await
-        .map(drop)
+        .context("the new certificate is in use, but the old one is still there")
 }
 
 pub async fn fetch_list() -> anyhow::Result<CertificateList> {
@@ -141,14 +118,12 @@ pub async fn fetch_list() -> anyhow::Result<CertificateList> {
 
 fn format_certificates(list: &CertificateList) -> String {
     let mut rows = table(&["NAME", "HOSTS", "FROM", "EXPIRES", "STATE"]);
-    let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_string();
     for row in &list.certificates {
-        let names = row.names.join(", ");
         rows.add_row([
-            or_dash(&row.title),
-            or_dash(&names),
-            or_dash(&row.from),
-            or_dash(row.expires.as_deref().unwrap_or("")),
+            text_or(Some(&row.title), "-"),
+            join_or(&row.names, "-"),
+            text_or(Some(&row.from), "-"),
+            text_or(row.expires.as_deref(), "-"),
             state_text(row),
         ]);
     }

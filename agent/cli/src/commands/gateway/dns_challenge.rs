@@ -6,11 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::{ArgGroup, Args, Subcommand};
 use http::uri::Authority;
-use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_acme::core::dns_challenge::{CLOUDFLARE_API, DnsChallenge, Provider};
 use skep_acme::core::names::{object_name, suffixes};
@@ -22,7 +19,8 @@ use skep_host::{say, say_error};
 use skep_model::duration;
 use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
 
-use super::certificate::{fetch_list, find_secrets, remove};
+use super::certificate::fetch_list;
+use crate::commands::labeled_secrets;
 use crate::commands::tables::table;
 
 const DNS_PORT: u16 = 53;
@@ -168,20 +166,15 @@ async fn set(options: SetOptions) -> anyhow::Result<()> {
         wait_s: options.wait,
         follow_cname: options.follow_cname,
     };
-    let before = find_secrets(domain, &[DNS_CHALLENGE_LABEL]).await?;
+    let before = labeled_secrets::find(domain, &[DNS_CHALLENGE_LABEL]).await?;
     // Use a random name. A name derived from the content would reveal a hash of the credentials.
     let nonce: [u8; 8] = rand::random();
-    let spec = json!({
-        "Name": object_name("gateway-dns", domain, &nonce),
-        "Labels": {DNS_CHALLENGE_LABEL: domain},
-        "Data": STANDARD.encode(serde_json::to_vec(&challenge)?),
-    });
-    skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
-    for id in before.values() {
-        remove(id)
-            .await
-            .context("the new provider is in use, but the old one is still stored")?;
-    }
+    let name = object_name("gateway-dns", domain, &nonce);
+    let data = serde_json::to_vec(&challenge)?;
+    labeled_secrets::create(&name, &json!({DNS_CHALLENGE_LABEL: domain}), &data).await?;
+    labeled_secrets::remove(before.into_values())
+        .await
+        .context("the new provider is in use, but the old one is still stored")?;
     say!("{domain} is validated through {}", challenge.provider);
     if let Some(error) = fetch_list().await?.error {
         say_error!("{error}");
@@ -199,9 +192,8 @@ async fn rm(domain: &str) -> anyhow::Result<()> {
         "{} needs this provider. First list the wildcards to keep: skep gateway on --set wildcards=LIST",
         row.wildcards.join(", ")
     );
-    for id in find_secrets(domain, &[DNS_CHALLENGE_LABEL]).await?.values() {
-        remove(id).await?;
-    }
+    let found = labeled_secrets::find(domain, &[DNS_CHALLENGE_LABEL]).await?;
+    labeled_secrets::remove(found.into_values()).await?;
     say!("{domain}");
     Ok(())
 }

@@ -36,7 +36,7 @@ pub fn complete_settings(settings: &mut Labels, config: &GatewayConfig) -> anyho
 /// all instances, and could expose a private service.
 ///
 /// # Errors
-/// Services have different values of that label, and no constraint is set.
+/// Services have different values of `traefik.constraint-label`, and no constraint is set.
 pub fn check_constraint(settings: &Labels, config: &GatewayConfig) -> anyhow::Result<()> {
     let is_chosen = |labels: &Labels| labels.contains_key(CONSTRAINT);
     let services = config.feed.services.iter();

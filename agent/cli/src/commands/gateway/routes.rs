@@ -9,7 +9,6 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_client::output::{Format, Output};
 use skep_gateway::core::label_problem::Severity;
@@ -19,8 +18,9 @@ use skep_gateway::core::request::Request;
 use skep_gateway::core::route_status::Report;
 use skep_gateway::core::settings::Settings;
 use skep_gateway::core::table::{RouteDecision, Router, Table};
-use skep_gateway::feed::Feed;
+use skep_gateway::feed::{Backend, ExposedService, Feed, Host, Hosts};
 use skep_host::say;
+use skep_model::api::gateway::{ExposedServiceInfo, GatewayInfo, HostInfo};
 use skep_orchestrator::gateway::STRICT_LABEL;
 
 use super::service::{find_service, update};
@@ -55,12 +55,10 @@ pub enum MiddlewareCommand {
     Rm { name: String },
 }
 
-#[derive(Deserialize)]
 pub struct GatewayConfig {
     pub is_on: bool,
     /// The spec that the gateway's service had when it was switched off.
     pub saved_spec: Option<Value>,
-    #[serde(flatten)]
     pub feed: Feed,
 }
 
@@ -78,11 +76,49 @@ impl GatewayConfig {
 /// Fetches the gateway's configuration. If the gateway is off, the result has the settings that
 /// `skep gateway on` would use.
 pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
-    let mut config: GatewayConfig = skep_client::get("/skep/gateway").await?;
+    let info: GatewayInfo<Value> = skep_client::get("/skep/gateway").await?;
+    let mut config = GatewayConfig {
+        is_on: info.is_on,
+        saved_spec: info.saved_spec,
+        feed: Feed {
+            settings: info.settings,
+            hosts: feed_hosts(info.hosts),
+            services: info.services.into_iter().map(feed_service).collect(),
+            ..Feed::default()
+        },
+    };
     if !config.is_on && config.saved_spec.is_none() {
         config.reset();
     }
     Ok(config)
+}
+
+fn feed_service(service: ExposedServiceInfo) -> ExposedService {
+    let tasks = service.tasks.into_iter().map(|task| Backend {
+        task_id: task.task_id.into(),
+        address: task.address,
+    });
+    ExposedService {
+        id: service.id.into(),
+        name: service.name,
+        stack: service.stack,
+        labels: service.labels,
+        hosts: feed_hosts(service.hosts),
+        bound_middlewares: service.bound_middlewares,
+        bound_load_balancers: service.bound_load_balancers,
+        tasks: tasks.collect(),
+        vip: None,
+        error: service.error,
+    }
+}
+
+fn feed_hosts(hosts: BTreeMap<String, HostInfo>) -> Hosts {
+    let host = |info: HostInfo| Host {
+        display_names: info.display_names,
+        addresses: Vec::new(),
+        error: info.error,
+    };
+    hosts.into_iter().map(|(name, info)| (name, host(info))).collect()
 }
 
 pub async fn list(output: &Output) -> anyhow::Result<()> {

@@ -1,15 +1,24 @@
-//! Finds and updates the gateway's service, whose labels hold the gateway's settings.
+//! Finds and updates the gateway's service, whose labels hold the gateway's settings. Also lists its tasks.
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use skep_client::docker_api::Task;
 use skep_client::json::text;
 use skep_orchestrator::gateway::IMAGE;
+
+/// The API path that lists the gateway's tasks whose desired state is running.
+const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 
 /// The gateway's service, if there is one.
 pub async fn find_service() -> anyhow::Result<Option<Value>> {
     let services: Vec<Value> = skep_client::get("/services").await?;
     let image = |service: &Value| text(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]);
     Ok(services.into_iter().find(|service| image(service) == IMAGE))
+}
+
+/// The gateway's tasks that should be running.
+pub async fn fetch_tasks() -> anyhow::Result<Vec<Task>> {
+    skep_client::get(TASKS_PATH).await
 }
 
 /// # Errors

@@ -7,8 +7,7 @@ use skep_gateway::core::label_problem::Severity;
 use skep_gateway::core::table::Table;
 
 use super::routes::fetch_config;
-use super::service::find_service;
-use crate::commands::docker_api_types::Task;
+use super::service::{fetch_tasks, find_service};
 use crate::commands::tables::render_table;
 
 #[derive(Default, Serialize)]
@@ -21,12 +20,12 @@ struct Status {
     label_errors: usize,
 }
 
-/// Prints the gateway's status. `tasks_path` is the API path that lists the gateway's tasks.
-pub async fn show(output: &Output, tasks_path: &str) -> anyhow::Result<()> {
+/// Prints the gateway's status.
+pub async fn show(output: &Output) -> anyhow::Result<()> {
     let Some(service) = find_service().await? else {
         return output.output.print(Status::default(), format_status);
     };
-    let tasks: Vec<Task> = skep_client::get(tasks_path).await?;
+    let tasks = fetch_tasks().await?;
     let report = Table::new(&fetch_config().await?.feed, None).report();
     let ports = list(&service["Spec"]["EndpointSpec"]["Ports"]).iter();
     let status = Status {

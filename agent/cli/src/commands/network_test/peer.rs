@@ -110,9 +110,9 @@ async fn respond(mut stream: TcpStream) {
 }
 
 async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut addresses = BTreeSet::new();
-    while addresses.len() < peer.count && began.elapsed() < DNS_TIMEOUT {
+    while addresses.len() < peer.count && started_at.elapsed() < DNS_TIMEOUT {
         addresses.extend(resolve(&format!("tasks.{}", peer.service)).await);
         sleep(POLL_INTERVAL).await;
     }

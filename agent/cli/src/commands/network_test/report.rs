@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use comfy_table::{Table, presets};
 use skep_network::core::peer_addresses::is_public;
 
 use super::peer::{ENCRYPTED, PLAIN, PeerReport, SourceAddress};
+use crate::commands::tables;
 
 /// All results of the test. Nodes are identified by host name.
 #[derive(Debug, Default)]
@@ -252,9 +252,7 @@ fn format_diagnoses(problems: &BTreeMap<String, String>) -> String {
 }
 
 pub fn format_results(results: &Results) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header([
+    let mut table = tables::table(&[
         "NODE",
         "REACHES",
         "ENCRYPTED",

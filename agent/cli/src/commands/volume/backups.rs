@@ -9,8 +9,7 @@ use skep_client::prompt::confirm;
 use skep_host::{say, say_error};
 use skep_model::{SECOND, VolumeJobKind};
 use skep_storage::backups::Backup;
-use skep_volume::backup_requests::{Request, VolumeLocation};
-use skep_volume::replication::requests::{NearestRecoveryPoint, Request as ReplicationRequest};
+use skep_volume::api::requests::{FindRecoveryPoint, ListBackups, Locate, VolumeLocation};
 
 use super::jobs::{self, DataSource, request};
 use super::replication;
@@ -49,7 +48,7 @@ impl VolumeSelector {
     }
 
     async fn locate(&self) -> anyhow::Result<VolumeLocation> {
-        request(Request::Locate {
+        request(Locate {
             volume: self.volume().to_string(),
             node: self.node.clone(),
         })
@@ -70,7 +69,7 @@ pub async fn save(selector: VolumeSelector) -> anyhow::Result<()> {
 /// The backups of one volume, or all of them.
 pub async fn fetch_all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
     say_error!("reading the repository");
-    let mut backups: Vec<Backup> = request(Request::Backups).await?;
+    let mut backups = request(ListBackups).await?;
     let volume = volume.map(|volume| volume.trim_end_matches('/'));
     backups.retain(|backup| volume.is_none_or(|volume| backup.volumes.iter().any(|name| name == volume)));
     Ok(backups)
@@ -221,30 +220,21 @@ async fn find_recovery_point(
     let mut location = selector.locate().await?;
     let node_id = location.node_id.clone();
     let volume = selector.volume().to_string();
-    let found: Option<NearestRecoveryPoint> =
-        replication::request(ReplicationRequest::Nearest { node_id, volume, at }).await?;
-    Ok(found.map(
-        |NearestRecoveryPoint {
-             recovery_point,
-             known_at,
-             standby,
-             volumes,
-         }| {
-            say!(
-                "The standby on {standby} has the data of {} ({} old).",
-                format_local_time(known_at),
-                replication::since(known_at)
-            );
-            location.volumes = volumes;
-            (
-                location,
-                DataSource {
-                    recovery_point: Some(recovery_point),
-                    ..DataSource::default()
-                },
-            )
-        },
-    ))
+    let Some(found) = request(FindRecoveryPoint { node_id, volume, at }).await? else {
+        return Ok(None);
+    };
+    say!(
+        "The standby on {} has the data of {} ({} old).",
+        found.standby,
+        format_local_time(found.known_at),
+        replication::since(found.known_at)
+    );
+    location.volumes = found.volumes;
+    let source = DataSource {
+        recovery_point: Some(found.recovery_point),
+        ..DataSource::default()
+    };
+    Ok(Some((location, source)))
 }
 
 /// Rejects a time in the future. It would select the newest data, which contains the very mistake that the
@@ -272,7 +262,7 @@ pub async fn restore(
     if let Some(text) = &choice.at {
         ensure_not_future(text, &TimeZone::system(), Timestamp::now())?;
     }
-    let (mut location, origin) = match find_recovery_point(&selector, &choice).await? {
+    let (mut location, source) = match find_recovery_point(&selector, &choice).await? {
         Some(found) => found,
         None => find(&selector, &choice).await?,
     };
@@ -293,12 +283,12 @@ pub async fn restore(
         location.node
     );
     confirm(yes, "Restore this data?")?;
-    jobs::run(VolumeJobKind::Restore, Some(&location), origin, selector.detach).await
+    jobs::run(VolumeJobKind::Restore, Some(&location), source, selector.detach).await
 }
 
 pub async fn test(selector: VolumeSelector, choice: BackupSelector) -> anyhow::Result<()> {
-    let (location, origin) = find(&selector, &choice).await?;
-    jobs::run(VolumeJobKind::Test, Some(&location), origin, selector.detach).await
+    let (location, source) = find(&selector, &choice).await?;
+    jobs::run(VolumeJobKind::Test, Some(&location), source, selector.detach).await
 }
 
 #[cfg(test)]

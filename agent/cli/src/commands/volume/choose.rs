@@ -5,8 +5,8 @@ use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::BackupRef;
 use skep_orchestrator::volume::data_choice::Choice;
-use skep_volume::backup_requests::Request;
-use skep_volume::identity::requests::{ChooseRequest, VolumeDescription};
+use skep_volume::api::requests::DescribeVolume;
+use skep_volume::identity::requests::{ChooseVolume, VolumeDescription};
 
 use super::backups;
 use super::jobs::request;
@@ -24,7 +24,7 @@ pub struct ChooseOptions {
 
 pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     let reference = options.volume.trim_end_matches('/').to_string();
-    let volume: VolumeDescription = request(Request::DescribeVolume(reference)).await?;
+    let volume = request(DescribeVolume(reference)).await?;
     if let Some(problem) = &volume.problem {
         say!("Tasks wait: {problem}.");
     }
@@ -68,11 +68,11 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     say!("No data is deleted: a node keeps what it replaces under a new name.");
     confirm(options.yes, "Continue?")?;
     let VolumeDescription { id, generation, .. } = volume;
-    request::<()>(Request::ChooseVolume(ChooseRequest {
+    request(ChooseVolume {
         id,
         generation,
         choice,
-    }))
+    })
     .await?;
     say!("The choice is stored. '{progress}' shows the progress.");
     Ok(())

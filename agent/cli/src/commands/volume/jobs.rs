@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use serde::de::DeserializeOwned;
 use skep_host::time::format_time;
 use skep_host::{say, say_error};
-use skep_model::{RecoveryPoint, VolumeJobKind};
-use skep_volume::backup_requests::{JobRow, Request, VolumeLocation};
+use skep_model::{RecoveryPoint, VolumeJobId, VolumeJobKind};
+use skep_volume::api::requests::{CancelJob, JobRow, ListJobs, Request, StartJob, VolumeLocation};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::stats::format_bytes;
@@ -18,18 +17,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command waits for an unresponsive manager.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
-    skep_client::decode(
-        &skep_client::post_long_running("/skep/backups", serde_json::to_vec(&request)?.into()).await?,
-    )
+pub async fn request<R: Request>(request: R) -> anyhow::Result<R::Response> {
+    let body = serde_json::to_vec(&request.into_body())?;
+    skep_client::decode(&skep_client::post_long_running("/skep/backups", body.into()).await?)
 }
 
 pub async fn fetch_all() -> anyhow::Result<Vec<JobRow>> {
-    request(Request::Jobs).await
+    request(ListJobs).await
 }
 
 /// The source of the data for a restore or a test: a backup's id, or a standby's recovery point.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct DataSource {
     pub backup: String,
     /// The time of that backup, in nanoseconds since 1970.
@@ -54,30 +52,16 @@ pub async fn run(
             && row.volumes.iter().any(|volume| volumes.contains(volume))
     };
     let mut has_failed = false;
-    let id: String = loop {
-        let (
-            node_id,
-            volumes,
-            DataSource {
-                backup,
-                backup_at,
-                recovery_point,
-            },
-        ) = (
-            location.map(|location| location.node_id.clone()),
-            volumes.clone(),
-            source.clone(),
-        );
-        let refusal = match request(Request::Start {
+    let id = loop {
+        let start = StartJob {
             kind: kind as i32,
-            node_id,
-            volumes,
-            backup,
-            backup_at,
-            recovery_point,
-        })
-        .await
-        {
+            node_id: location.map(|location| location.node_id.clone()),
+            volumes: volumes.clone(),
+            backup: source.backup.clone(),
+            backup_at: source.backup_at,
+            recovery_point: source.recovery_point.clone(),
+        };
+        let refusal = match request(start).await {
             Ok(id) => break id,
             Err(refusal) => refusal,
         };
@@ -110,7 +94,7 @@ pub async fn run(
 
 /// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a
 /// new leader.
-async fn follow(id: &str) -> anyhow::Result<JobRow> {
+async fn follow(id: &VolumeJobId) -> anyhow::Result<JobRow> {
     let mut last_line = String::new();
     let mut last_contact_at = Instant::now();
     loop {
@@ -118,7 +102,7 @@ async fn follow(id: &str) -> anyhow::Result<JobRow> {
             Ok(rows) => {
                 let row = rows
                     .into_iter()
-                    .find(|row| row.id == id)
+                    .find(|row| row.id == *id)
                     .context("the managers have forgotten the job")?;
                 if !row.is_open {
                     return Ok(row);
@@ -185,7 +169,7 @@ pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     });
     // Cancel waiting jobs first. Otherwise one of them would start when the job before it is cancelled.
     for row in rows.iter().rev() {
-        request::<()>(Request::Cancel(row.id.clone())).await?;
+        request(CancelJob(row.id.clone())).await?;
         say!("cancelled: the {} of {}", row.kind, subject(row));
     }
     Ok(!rows.is_empty())

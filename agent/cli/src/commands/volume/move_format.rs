@@ -1,6 +1,6 @@
 //! Formats the output of `skep volume move` and `skep volume moves`, and estimates how long a move takes.
 
-use skep_api::{MoveRow, Proposal, ProposedMove};
+use skep_model::api::moves::{MoveRow, Proposal, ProposedMove};
 
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;

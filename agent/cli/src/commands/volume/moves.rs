@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use serde::de::IgnoredAny;
-use skep_api::{MoveRequest, MoveRow, Proposal};
 use skep_client::prompt::confirm;
 use skep_host::{say, say_error};
+use skep_model::MoveId;
+use skep_model::api::moves::{MoveRequest, MoveRow, Proposal};
 use tokio::time::{Instant, sleep};
 
 use super::move_format;
@@ -56,7 +57,7 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
     say!("{}", move_format::proposal(&proposal));
     if !proposal.moves.is_empty() {
         confirm(yes, "Move the data?")?;
-        let ids: Vec<String> = skep_client::post("/skep/moves", &proposal).await?;
+        let ids: Vec<MoveId> = skep_client::post("/skep/moves", &proposal).await?;
         watch(&ids, detach).await?;
     }
     ensure!(
@@ -68,7 +69,7 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
 }
 
 /// Follows moves that have just begun, unless the user does not want to wait.
-pub async fn watch(ids: &[String], detach: bool) -> anyhow::Result<()> {
+pub async fn watch(ids: &[MoveId], detach: bool) -> anyhow::Result<()> {
     let hint = "'skep volume moves' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
         say!("The move has started. {hint}");
@@ -84,7 +85,7 @@ pub async fn fetch_all() -> anyhow::Result<Vec<MoveRow>> {
     skep_client::get("/skep/moves").await
 }
 
-async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
+async fn follow_all(ids: &[MoveId]) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for id in ids {
         if let Some(row) = follow(id).await? {
@@ -98,7 +99,7 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
 
 /// Shows a move's progress until it finishes. Returns `None` if the move has finished and is no longer in the
 /// history.
-async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
+async fn follow(id: &MoveId) -> anyhow::Result<Option<MoveRow>> {
     let mut last_line = String::new();
     let mut printed_at = Instant::now();
     let mut phase = String::new();
@@ -107,7 +108,7 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
         let Some(row) = fetch_all_with_retries()
             .await?
             .into_iter()
-            .find(|row| row.id == id)
+            .find(|row| row.id == *id)
         else {
             return Ok(None);
         };

@@ -2,17 +2,17 @@
 
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
-use serde::de::DeserializeOwned;
 use skep_client::output::Output;
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::SECOND;
 use skep_orchestrator::duration::format_age;
 use skep_orchestrator::volume::replication::labels::{NODES, parse_interval};
-use skep_volume::backup_requests;
-use skep_volume::replication::requests::{FailoverProposal, Overview, ReplicationRow, Request};
+use skep_volume::api::requests::{ListReplications, ProposeFailover, SetInterval, SetNodes, StartFailover};
+use skep_volume::replication::requests::{FailoverProposal, Overview, ReplicationRow};
 
-use super::{jobs, moves};
+use super::jobs::request;
+use super::moves;
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
 
@@ -66,20 +66,16 @@ pub struct FailoverOptions {
     detach: bool,
 }
 
-pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
-    jobs::request(backup_requests::Request::Replication(request)).await
-}
-
 pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
     match options.command {
         None => {
-            let overview = request::<Overview>(Request::List).await?;
+            let overview = request(ListReplications).await?;
             options.output.output.print_unsorted(overview, format_overview)?;
         }
         Some(ReplicationCommand::On { every, nodes }) => {
             // Set the constraints first, so that no data goes to an excluded node in between.
             set_nodes(nodes).await?;
-            request::<()>(Request::SetInterval(every)).await?;
+            request(SetInterval(every)).await?;
             let time = format_age(every / SECOND);
             say!(
                 "Each volume is replicated to a standby node every {time}. The standby needs space for the volume and for a day of changes."
@@ -90,7 +86,7 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
         }
         Some(ReplicationCommand::Off { yes }) => {
             confirm(yes, "Remove the standby copies and their recovery points?")?;
-            request::<()>(Request::SetInterval(0)).await?;
+            request(SetInterval(0)).await?;
             say!(
                 "Replication is off, except for services that enable it with a label. Standby copies of a node that is down are kept."
             );
@@ -103,9 +99,9 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
 /// Sets the constraints, if any, and prints the nodes that may store copies.
 async fn set_nodes(constraints: Option<String>) -> anyhow::Result<()> {
     if let Some(constraints) = constraints {
-        request::<()>(Request::SetNodes(constraints)).await?;
+        request(SetNodes(constraints)).await?;
     }
-    let overview: Overview = request(Request::List).await?;
+    let overview = request(ListReplications).await?;
     say!("{}", destinations(&overview.nodes));
     Ok(())
 }
@@ -157,7 +153,7 @@ fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
 
 fn cells(row: ReplicationRow) -> [String; 9] {
     let stored = &row.held;
-    let is_complete = row.held.at != 0;
+    let is_complete = stored.times.is_some();
     let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
     let notes = [
         (row.to.is_some() && !is_complete)
@@ -171,13 +167,17 @@ fn cells(row: ReplicationRow) -> [String; 9] {
         row.volumes.join(", "),
         row.from,
         row.to.unwrap_or_else(|| "-".to_string()),
-        if_complete(since(stored.at)),
+        stored
+            .times
+            .map_or("-".to_string(), |times| since(times.newest_at)),
         if_complete(format_bytes(stored.bytes)),
-        if_complete(format!(
-            "{}, {}",
-            since(stored.oldest_at),
-            format_bytes(stored.history_bytes)
-        )),
+        stored.times.map_or("-".to_string(), |times| {
+            format!(
+                "{}, {}",
+                since(times.oldest_at),
+                format_bytes(stored.history_bytes)
+            )
+        }),
         if_complete(format!("{} ms", stored.pause_ms)),
         if_complete(row.failover_s.map_or("by hand".to_string(), |wait| {
             format!("after {}", format_age(wait))
@@ -190,7 +190,7 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     let volume = options
         .volume
         .map(|volume| volume.trim_end_matches('/').to_string());
-    let all: Vec<FailoverProposal> = request(Request::ProposeFailover {
+    let all = request(ProposeFailover {
         volume,
         from: options.from,
     })
@@ -216,11 +216,8 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     );
     say!("Make sure that {from} is off. If it is only cut off, its tasks may still take writes.");
     confirm(options.yes, "Fail over to the standby?")?;
-    moves::watch(
-        &request::<Vec<String>>(Request::StartFailover(eligible)).await?,
-        options.detach,
-    )
-    .await?;
+    let move_ids = request(StartFailover(eligible)).await?;
+    moves::watch(&move_ids, options.detach).await?;
     ensure!(ineligible.is_empty(), "some data stays on {from}: see above");
     Ok(())
 }

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
 use skep_host::{say, say_error};
-use skep_volume::backup_requests::{ProbeResult, RepositoryConfig, RepositoryInfo, Request};
+use skep_volume::api::requests::{
+    AddPassword, ConfirmPassword, GetRepository, Probe, ProbeResult, Recover, RemoveRepository,
+    RepositoryConfig, RepositoryInfo, SetRepository, SetSchedule,
+};
 use skep_volume::backups::other_swarms::NONE;
 
 use super::jobs::request;
@@ -56,7 +59,7 @@ enum RepositoryCommand {
 }
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
-    let before: Option<RepositoryInfo> = request(Request::Repository).await?;
+    let before = request(GetRepository).await?;
     // Allow removing or replacing the current repository only if the user has confirmed its password.
     // Otherwise the swarm may hold the only key to its backups.
     let may_leave = before
@@ -66,11 +69,11 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
         "first confirm that you have the password of the present backups: skep volume password";
     if let Some(RepositoryCommand::Off) = options.command {
         ensure!(may_leave, confirm_first);
-        request::<()>(Request::RemoveRepository).await?;
+        request(RemoveRepository).await?;
     } else if let Some(location) = &options.location {
         let config = config(location, &options)?;
         say_error!("connecting to {}", config.location);
-        let found: ProbeResult = request(Request::Probe(config.clone())).await?;
+        let found = request(Probe(config.clone())).await?;
         let is_present = |repository: RepositoryInfo| {
             repository.location == config.location && repository.endpoint == config.endpoint
         };
@@ -90,29 +93,28 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
             (None, ProbeResult::OtherRepository) => Some(read_password(None)?),
             (None, ProbeResult::OwnRepository) => None,
         };
-        let schedule = options.schedule;
-        if !request::<bool>(Request::SetRepository {
+        let may_remove = request(SetRepository {
             config,
             password,
             is_password_new,
-            schedule,
+            schedule: options.schedule,
             recover: options.recover.clone(),
         })
-        .await?
-        {
+        .await?;
+        if !may_remove {
             say!("The key may not delete, so Skep removes no old backups.");
         }
     } else if let Some(schedule) = options.schedule {
-        request::<()>(Request::SetSchedule(schedule)).await?;
+        request(SetSchedule(schedule)).await?;
     }
     if let Some(swarm) = options.recover.filter(|swarm| swarm != NONE) {
-        let lines: Vec<String> = request(Request::Recover(swarm)).await?;
+        let lines = request(Recover(swarm.into())).await?;
         say!(
             "Each volume is restored when its service is deployed, unless a node still has it:\n  {}",
             lines.join("\n  ")
         );
     }
-    say!("{}", format_repository(request(Request::Repository).await?));
+    say!("{}", format_repository(request(GetRepository).await?));
     Ok(())
 }
 
@@ -214,18 +216,18 @@ fn new_password() -> String {
 }
 
 pub async fn password(is_new: bool, file: Option<&Path>) -> anyhow::Result<()> {
-    let repository: Option<RepositoryInfo> = request(Request::Repository).await?;
+    let repository = request(GetRepository).await?;
     ensure!(
         repository.is_some(),
         "the swarm has no backup repository: set one with 'skep volume repository'"
     );
     if is_new {
-        request::<()>(Request::AddPassword(new_password())).await?;
+        request(AddPassword(new_password())).await?;
         say!(
             "When you have stored the password, confirm that with 'skep volume password'. Earlier passwords stay valid."
         );
     } else {
-        request::<()>(Request::ConfirmPassword(read_password(file)?)).await?;
+        request(ConfirmPassword(read_password(file)?)).await?;
         say!("The password is right.");
     }
     Ok(())

@@ -40,11 +40,13 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
     let stored = read_status(&location)?;
     let names = handshake.volumes.iter().map(|volume| volume.name.as_str());
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
-    anyhow::ensure!(stored.at != 0, "the initial sync of {volumes} never completed");
+    let times = stored
+        .times
+        .with_context(|| format!("the initial sync of {volumes} never completed"))?;
     say!(
         "The standby copy has {volumes} from {} to {}.",
-        format_local_time(stored.oldest_at),
-        format_local_time(stored.at)
+        format_local_time(times.oldest_at),
+        format_local_time(times.newest_at)
     );
     for marker in handshake.volumes.iter().map(|volume| &volume.marker) {
         say!(

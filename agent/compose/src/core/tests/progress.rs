@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use skep_client::docker_api::{Service, Task, TaskStatus, Version};
 
 use super::{deployed, spec};
 use crate::core::progress::{Failure, Phase, Progress};
-use crate::core::swarm::{Service, Task, TaskStatus, Version};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -18,7 +18,7 @@ fn service(web: Value) -> Service {
 
 fn task(number: u64, state: &str) -> Task {
     Task {
-        id: format!("task{number}"),
+        id: format!("task{number}").into(),
         version: Version { index: number },
         slot: 1,
         desired_state: "running".to_string(),

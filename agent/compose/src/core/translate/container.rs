@@ -89,8 +89,8 @@ fn environment(service: &Service) -> Vec<String> {
     entries
 }
 
-/// Escapes the values that are not valid templates, so that the container gets them unchanged. The service's
-/// labels must be complete, because templates can use them.
+/// Escapes the environment values that are not valid templates, so that the container gets them unchanged.
+/// Call this after setting the service's labels, because templates can refer to labels.
 pub fn escape_environment(spec: &mut ServiceSpec) {
     let mut probe = ServiceSpec {
         labels: spec.labels.clone(),

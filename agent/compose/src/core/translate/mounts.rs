@@ -56,10 +56,10 @@ pub fn attach(cx: &mut Context, spec: &mut ServiceSpec) {
 /// a writable bind mount there.
 fn pin(cx: &mut Context, spec: &mut ServiceSpec) {
     let node = &cx.swarm.node;
-    let is_written = |mount: &Mount| mount.kind() == MountKind::Bind && !mount.read_only;
+    let is_writable_bind = |mount: &Mount| mount.kind() == MountKind::Bind && !mount.read_only;
     let writer = cx
         .existing
-        .filter(|old| old.task.container.mounts.iter().any(is_written));
+        .filter(|old| old.task.container.mounts.iter().any(is_writable_bind));
     match writer.and_then(pinned_node).filter(|other| other != node) {
         Some(other) => {
             let text =

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use skep_client::docker_api;
 use skep_model::*;
 use skep_orchestrator::network::policy::{ISOLATE_LABEL, PROXY_LABEL};
 
 use super::context::Context;
 use crate::core::project::{self, Port};
 use crate::core::stack::{IpamRequest, NetworkRequest};
-use crate::core::swarm;
 
 const HOST: &str = "host";
 
@@ -144,12 +144,12 @@ fn request(cx: &Context, network: &project::Network) -> Result<NetworkRequest, S
 }
 
 /// Returns a requested option that the existing network does not match, such as `internal`.
-fn changed_option(found: &swarm::Network, request: &NetworkRequest) -> Option<&'static str> {
+fn changed_option(found: &docker_api::Network, request: &NetworkRequest) -> Option<&'static str> {
     let has_option =
         |(key, value)| found.options.as_ref().and_then(|options| options.get(key)) == Some(value);
-    let has_subnet = |wanted: &IpamConfig| {
+    let has_subnet = |requested: &IpamConfig| {
         let mut subnets = found.ipam.config.iter().flatten();
-        wanted.subnet.is_empty() || subnets.any(|subnet| subnet.subnet == wanted.subnet)
+        requested.subnet.is_empty() || subnets.any(|subnet| subnet.subnet == requested.subnet)
     };
     let checks = [
         ("internal", found.internal == request.internal),
@@ -166,7 +166,7 @@ fn changed_option(found: &swarm::Network, request: &NetworkRequest) -> Option<&'
 
 /// Fails if the network's isolation differs from the Compose file's. Compares only the labels that the file
 /// sets, so that other settings from `skep net isolate` are kept.
-fn check_isolation(found: &swarm::Network, labels: &Labels) -> Result<(), String> {
+fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), String> {
     let live = found.labels.clone().unwrap_or_default();
     let live_mode = live.get(ISOLATE_LABEL).map_or("off", String::as_str);
     let mode = match labels.get(ISOLATE_LABEL) {
@@ -175,12 +175,16 @@ fn check_isolation(found: &swarm::Network, labels: &Labels) -> Result<(), String
         None if live_mode == "off" && labels.contains_key(PROXY_LABEL) => "on",
         None => live_mode,
     };
-    let wanted = proxies(labels).filter(|_| mode != "off");
+    let desired_proxies = proxies(labels).filter(|_| mode != "off");
     let live_proxies = proxies(&live).unwrap_or_default();
-    if mode == live_mode && wanted.as_ref().is_none_or(|names| *names == live_proxies) {
+    if mode == live_mode
+        && desired_proxies
+            .as_ref()
+            .is_none_or(|names| *names == live_proxies)
+    {
         return Ok(());
     }
-    let options = match wanted {
+    let options = match desired_proxies {
         None => String::new(),
         Some(names) if names.is_empty() => " --no-proxy".to_string(),
         Some(names) => format!(" --proxy {}", Vec::from_iter(names).join(" --proxy ")),

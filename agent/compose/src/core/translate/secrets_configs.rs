@@ -23,10 +23,10 @@ fn references(cx: &mut Context, kind: SecretOrConfigKind) -> Vec<SecretOrConfigR
     };
     let mut references = Vec::new();
     for reference in used {
-        let payload = defined.get(&reference.source).context("it is not defined");
-        match payload.and_then(|payload| require(cx, kind, payload).map(|()| payload)) {
-            Ok(payload) => references.push(SecretOrConfigReference {
-                name: payload.name.clone(),
+        let object = defined.get(&reference.source).context("it is not defined");
+        match object.and_then(|object| require(cx, kind, object).map(|()| object)) {
+            Ok(object) => references.push(SecretOrConfigReference {
+                name: object.name.clone(),
                 file: Some(FileTarget {
                     name: target(cx, kind, reference),
                     uid: reference.uid.as_deref().unwrap_or("0").to_string(),
@@ -64,10 +64,10 @@ fn target(cx: &Context, kind: SecretOrConfigKind, reference: &FileReference) -> 
 }
 
 /// Adds the secret or config to the stack, or checks that an external one exists.
-fn require(cx: &mut Context, kind: SecretOrConfigKind, payload: &SecretOrConfig) -> anyhow::Result<()> {
-    let name = &payload.name;
-    if payload.external {
-        let exists = cx.swarm.payload(kind, name).is_some();
+fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) -> anyhow::Result<()> {
+    let name = &object.name;
+    if object.external {
+        let exists = cx.swarm.secret_or_config(kind, name).is_some();
         ensure!(exists, "run 'docker {} create {name} FILE' first", kind.as_str());
         return Ok(());
     }
@@ -75,15 +75,15 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, payload: &SecretOrConfig)
     if cx.stack.secrets_and_configs.contains_key(&(kind, name.clone())) {
         return Ok(());
     }
-    let data = match (payload.file.as_str(), payload.environment.as_str()) {
-        ("", "") => payload.content.clone().into_bytes(),
+    let data = match (object.file.as_str(), object.environment.as_str()) {
+        ("", "") => object.content.clone().into_bytes(),
         ("", variable) => cx.client.variable(variable)?.into_bytes(),
         (file, _) => cx.client.read(file)?,
     };
-    let templating = Some(&payload.template_driver).filter(|driver| !driver.is_empty());
+    let templating = Some(&object.template_driver).filter(|driver| !driver.is_empty());
     let spec = SecretOrConfigSpec {
         name: name.clone(),
-        labels: cx.with_namespace(&payload.labels),
+        labels: cx.with_namespace(&object.labels),
         data: data.into(),
         templating: templating.map(|driver| Driver {
             name: driver.clone(),
@@ -97,7 +97,7 @@ pub fn add(cx: &mut Context, kind: SecretOrConfigKind, spec: SecretOrConfigSpec)
     if let Err(rejection) = check_spec(kind, &spec) {
         bail!(rejection.message);
     }
-    let existing = cx.swarm.payload(kind, &spec.name);
+    let existing = cx.swarm.secret_or_config(kind, &spec.name);
     ensure!(
         existing.is_none_or(|existing| existing.spec.templating == spec.templating),
         "template_driver cannot change: rename the {}",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_api::UnrecordedVolume;
+use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{ServiceMode, ServiceSpec};
 use skep_orchestrator::placement_labels::is_local_volume;
 
@@ -74,15 +74,15 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let found = swarm.volumes.volumes.iter();
     let found = found.filter(|volume| volume.name == name && !volume.labels.contains_key(NAMESPACE_LABEL));
     let found: Vec<&UnrecordedVolume> = found.collect();
-    let is_composed = |volume: &UnrecordedVolume| volume.labels.contains_key(PROJECT_LABEL);
+    let is_from_compose = |volume: &UnrecordedVolume| volume.labels.contains_key(PROJECT_LABEL);
     let is_placed = !cx.service.deploy.placement.constraints.is_empty()
         || is_deployed && cx.existing.is_some_and(|spec| pinned_node(spec).is_none());
     let volume = match found[..] {
         // The service's placement is already decided, and one of its own tasks may have created the volume.
-        [only] if !is_composed(only) && is_placed => return None,
+        [only] if !is_from_compose(only) && is_placed => return None,
         [only] => only,
         // The user has prepared the volume on each node that may need it.
-        _ if !found.iter().any(|volume| is_composed(volume)) => return None,
+        _ if !found.iter().any(|volume| is_from_compose(volume)) => return None,
         _ => {
             let here = found.iter().find(|volume| volume.node == swarm.node);
             if here.is_none() {
@@ -93,7 +93,7 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
         }
     };
     let node = &volume.node;
-    if volume.is_in_use && is_composed(volume) && !is_deployed {
+    if volume.is_in_use && is_from_compose(volume) && !is_deployed {
         let text = format!("a container on {node} uses {name}. Run 'docker compose down' there, without -v");
         cx.error("volumes", text);
     }

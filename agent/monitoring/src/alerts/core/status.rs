@@ -86,22 +86,17 @@ fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
 /// Returns the issues that only the leader detects: full disks and failed alert deliveries. The leader
 /// records them for the other managers.
 pub fn recorded_issues(state: &ClusterState) -> Vec<HealthIssue> {
-    let Some(StoredAlerts {
-        webhook,
-        tracker: memory,
-        ..
-    }) = stored_alerts(state)
-    else {
+    let Some(StoredAlerts { webhook, tracker, .. }) = stored_alerts(state) else {
         return Vec::new();
     };
-    let disks = memory.faults.into_iter().filter_map(|(key, issue)| {
+    let disks = tracker.faults.into_iter().filter_map(|(key, issue)| {
         let node_id = key.strip_prefix("disk-full/")?;
         (issue.gone_at.is_none() && has_text(&issue)).then(|| HealthIssue::new(node_id, issue.finding))
     });
     let mut found: Vec<HealthIssue> = disks.collect();
-    if memory.failures > 0 {
+    if tracker.failures > 0 {
         let server = host(&webhook.url).unwrap_or_default();
-        let text = format!("alerts cannot be sent to {server}: {}", memory.error);
+        let text = format!("alerts cannot be sent to {server}: {}", tracker.error);
         let remedy = "skep alert test tries it now; skep alert set gives another address";
         found.push(HealthIssue::new("", Finding::warning("alerts", text, remedy)));
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skep_model::{Assignments, MetricsAssignment};
+use skep_model::{Assignments, MetricsAssignment, NodeId};
 use skep_network::core::constants::RESOLVER;
 use skep_network::core::peer_addresses;
 
@@ -51,7 +51,7 @@ pub fn forbidden_message(client: IpAddr) -> String {
 /// reaches its own node at the address of the node's DNS resolver, which the firewall always allows.
 pub fn targets(
     assignments: &Assignments,
-    local_id: &str,
+    local_id: &NodeId,
     listen: SocketAddr,
     client: IpAddr,
     path: &str,
@@ -64,7 +64,7 @@ pub fn targets(
     );
     let managers = assignments.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
     let managers: Vec<&str> = managers.map(|manager| manager.node_id.as_str()).collect();
-    let is_listed = |id: &str| !listen.ip().is_loopback() || id == local_id;
+    let is_listed = |id: &NodeId| !listen.ip().is_loopback() || id == local_id;
     let mut found = Vec::new();
     for peer in assignments.peers.values().filter(|peer| is_listed(&peer.node_id)) {
         let port = listen.port();

@@ -12,9 +12,11 @@ use crate::stats::core::DiskStats;
 /// The host's raw statistics.
 #[derive(Clone, Debug, Default)]
 pub struct HostStats {
-    /// The contents of `/proc/stat`. The next two fields hold those of `/proc/meminfo` and `/proc/loadavg`.
+    /// The contents of `/proc/stat`.
     pub stat: String,
+    /// The contents of `/proc/meminfo`.
     pub memory: String,
+    /// The contents of `/proc/loadavg`.
     pub load: String,
     pub disks: BTreeMap<String, DiskStats>,
     pub interfaces: BTreeMap<String, InterfaceUsageStats>,

@@ -70,7 +70,7 @@ fn addresses(items: &Assignments, alive: &[(u32, bool)], name: &str) -> Vec<Stri
     entry.addresses.iter().map(ToString::to_string).collect()
 }
 
-fn ingress(id: &str, address: &str, dedicated: bool) -> Assignments {
+fn floating_ip(id: &str, address: &str, dedicated: bool) -> Assignments {
     Assignments::single(FloatingIpAssignment {
         id: id.into(),
         address: address.parse().unwrap(),
@@ -115,8 +115,8 @@ fn a_name_outlives_the_agent_of_its_only_task() {
 fn floating_ips_come_first() {
     let mut items = items();
     items.extend([
-        ingress("a", "192.0.2.100/24", false),
-        ingress("b", "192.0.2.101/24", true),
+        floating_ip("a", "192.0.2.100/24", false),
+        floating_ip("b", "192.0.2.101/24", true),
     ]);
     assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.100"]);
     let published = items.published.get_mut("web").unwrap();
@@ -127,7 +127,7 @@ fn floating_ips_come_first() {
 #[test]
 fn host_port_resolves_only_to_nodes_with_a_task() {
     let mut items = items();
-    items.extend([ingress("a", "192.0.2.100/24", false)]);
+    items.extend([floating_ip("a", "192.0.2.100/24", false)]);
     items.published.clear();
     items.named.get_mut("web").unwrap().host_ports = vec![port(5432, 5433, PublishMode::Host)];
     assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.1"]);
@@ -148,7 +148,7 @@ fn host_port_resolves_only_to_nodes_with_a_task() {
 #[test]
 fn router_hosts_resolve_to_gateway() {
     let mut items = items();
-    items.extend([ingress("a", "192.0.2.101/24", true)]);
+    items.extend([floating_ip("a", "192.0.2.101/24", true)]);
     items.put(ServiceDnsAssignment {
         service_id: "gate".into(),
         names: vec!["gate".to_string()],

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use skep_failover::LeaseStatus;
-use skep_model::api::ingress::{AddressStatus, ProviderInfo};
+use skep_model::api::ingress::{FloatingIpStatus, ProviderInfo};
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::core::floating_ips::Placements;
@@ -16,16 +16,16 @@ pub fn status_rows(
     assignments: &Assignments,
     placements: &Placements,
     leases: &BTreeMap<u32, LeaseStatus>,
-) -> Vec<AddressStatus> {
+) -> Vec<FloatingIpStatus> {
     let name = |node: u32| node_name(assignments, node);
-    let mut rows: Vec<AddressStatus> = assignments
+    let mut rows: Vec<FloatingIpStatus> = assignments
         .floating_ips
         .values()
         .map(|assignment| {
             let placement = placements.get(&assignment.index);
             let interface = placement.and_then(|placement| placement.interface.as_ref());
             let lease = leases.get(&assignment.index);
-            AddressStatus {
+            FloatingIpStatus {
                 address: assignment.address.to_string(),
                 holder: lease.and_then(|lease| lease.holder).map(name),
                 since: lease.and_then(since),

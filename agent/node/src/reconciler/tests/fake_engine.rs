@@ -23,7 +23,7 @@ use skep_docker::engine::create::label;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
-use crate::reconciler::worker::ADDRESS_IN_USE;
+use crate::reconciler::worker::start_container::ADDRESS_IN_USE;
 
 pub const MISSING_IMAGE: &str = "missing";
 

@@ -50,16 +50,18 @@ impl<'a> History<'a> {
         Ok(bytes)
     }
 
-    /// Saves what is needed to go back from the index `new` to the last committed state. The files of that
-    /// state must still be unchanged. Returns the disk space that this takes.
+    /// Saves what is needed to go back from the index `new` to the last committed state, which has this
+    /// `number` and the index `old`. The files of that state must still be unchanged. Returns the disk space
+    /// that the saved data takes.
     pub fn add(
         &self,
-        head: &Head,
+        number: u64,
+        changed_at: i64,
         old: &Index,
         new: &Index,
         overwritten: BTreeMap<Id, Vec<Range<u64>>>,
     ) -> Result<u64, Error> {
-        let mut undo = Journal::create(self.layout.numbered("undo", head.number))?;
+        let mut undo = Journal::create(self.layout.numbered("undo", number))?;
         let ids = overwritten.keys().copied().collect();
         for (id, ranges) in overwritten {
             let path = self.layout.file(id);
@@ -73,7 +75,7 @@ impl<'a> History<'a> {
         let files = old.files.iter().filter(|(_, file)| file.kind.is_file());
         let removed = files.filter(|(id, _)| !new.files.contains_key(id));
         let entry = HistoryEntry {
-            at: head.status.changed_at,
+            at: changed_at,
             ended_secs: now_secs(),
             reverse_diff: new.diff_to(old),
             overwritten: ids,
@@ -83,7 +85,7 @@ impl<'a> History<'a> {
             removed: removed.map(|(id, _)| *id).collect(),
         };
         undo.finish()?;
-        self.layout.write_history_entry(head.number, &entry)?;
+        self.layout.write_history_entry(number, &entry)?;
         Ok(entry.bytes)
     }
 
@@ -117,8 +119,10 @@ impl<'a> History<'a> {
             self.layout
                 .write_history_entry(number, &HistoryEntry { at: max, ..entry })?;
         }
-        head.status.changed_at = head.status.changed_at.min(max);
-        head.status.oldest_at = head.status.oldest_at.min(max);
+        if let Some(times) = &mut head.status.times {
+            times.changed_at = times.changed_at.min(max);
+            times.oldest_at = times.oldest_at.min(max);
+        }
         Ok(())
     }
 
@@ -135,10 +139,12 @@ impl<'a> History<'a> {
         let entry = self.layout.history_entry(head.oldest)?;
         head.oldest += 1;
         head.status.history_bytes = head.status.history_bytes.saturating_sub(entry.bytes);
-        head.status.oldest_at = match head.oldest < head.number {
-            true => self.layout.history_entry(head.oldest)?.at,
-            false => head.status.changed_at,
-        };
+        if let Some(times) = &mut head.status.times {
+            times.oldest_at = match head.oldest < head.number {
+                true => self.layout.history_entry(head.oldest)?.at,
+                false => times.changed_at,
+            };
+        }
         // Write the file `head` first, so that it never refers to a state whose files are gone. If the disk
         // is completely full, the undo journal must be removed first to make space.
         let undo = self.layout.numbered("undo", number);

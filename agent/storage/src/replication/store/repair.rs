@@ -100,19 +100,25 @@ fn check(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
 /// Drops the damaged part of the history. A state can only be restored through all later ones, so all states
 /// before a damaged one are dropped too.
 fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
+    let Some(mut times) = head.status.times else {
+        return Ok(head);
+    };
     let mut new_head = Head {
         oldest: head.number,
         ..head
     };
-    (new_head.status.oldest_at, new_head.status.history_bytes) = (head.status.changed_at, 0);
+    new_head.status.history_bytes = 0;
+    times.oldest_at = times.changed_at;
     while new_head.oldest > head.oldest {
         match layout.history_entry(new_head.oldest - 1) {
             Ok(entry) => {
-                (new_head.oldest, new_head.status.oldest_at) = (new_head.oldest - 1, entry.at);
+                new_head.oldest -= 1;
+                times.oldest_at = entry.at;
                 new_head.status.history_bytes = new_head.status.history_bytes.saturating_add(entry.bytes);
             }
             Err(Error::Damaged(reason)) => {
                 tracing::warn!(reason, "a standby copy loses some recovery points");
+                new_head.status.times = Some(times);
                 return layout.write_head(&new_head).map(|()| new_head);
             }
             Err(error) => return Err(error),

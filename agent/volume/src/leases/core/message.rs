@@ -1,5 +1,5 @@
 //! The UDP packets of a lease: a message, followed by its HMAC-SHA256 with the witness's key. Never reuse a
-//! tag.
+//! protobuf field number.
 
 use prost::{Enumeration, Message as _};
 use ring::hmac;

@@ -274,11 +274,14 @@ impl Sim {
             .volume_replications
             .clone()
             .values()
-            .filter(|copy| copy.standby.at < due || !copy.is_complete())
+            .filter(|copy| copy.newest_at().is_none_or(|at| at < due))
         {
             let status = ReplicationStatus {
                 port: Some(1),
-                at: self.now,
+                times: Some(RecoveryTimes {
+                    newest_at: self.now,
+                    ..RecoveryTimes::default()
+                }),
                 ..ReplicationStatus::default()
             };
             self.apply(Change::ReportReplication(ReportReplication {

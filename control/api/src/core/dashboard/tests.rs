@@ -1,5 +1,7 @@
 //! Tests the data that the web UI receives.
 
+use serde_json::Value;
+
 use super::*;
 
 fn service(name: &str, replicas: u64) -> Service {

@@ -1,6 +1,6 @@
 //! Builds the response for `skep floating-ip ls --settings`.
 
-use skep_model::api::ingress::AddressInfo;
+use skep_model::api::ingress::FloatingIpInfo;
 use skep_model::{FloatingIp, Service};
 use skep_orchestrator::floating_ip::ServiceIndex;
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -8,13 +8,13 @@ use skep_orchestrator::state::{ClusterState, node_name};
 use super::format_time;
 
 /// Returns all floating IPs, in order of creation.
-pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
+pub fn addresses(state: &ClusterState) -> Vec<FloatingIpInfo> {
     let service_index = ServiceIndex::new(state);
     let mut records: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();
     records.sort_by_key(|a| a.index);
     let names = |indexes: &[u32]| indexes.iter().map(|i| node_name_by_index(state, *i)).collect();
     let service = |service: &&Service| service.spec.name.clone();
-    let to_dto = |a: &FloatingIp| AddressInfo {
+    let to_dto = |a: &FloatingIp| FloatingIpInfo {
         id: a.id.clone(),
         address: a.spec.address.clone(),
         interface: a.spec.interface.clone(),

@@ -17,11 +17,11 @@ pub struct SecretOrConfigDto {
     spec: SecretOrConfigSpec,
 }
 
-pub fn payload_dto(kind: SecretOrConfigKind, payload: &SecretOrConfig) -> SecretOrConfigDto {
-    let spec = payload.spec.clone();
+pub fn secret_or_config_dto(kind: SecretOrConfigKind, object: &SecretOrConfig) -> SecretOrConfigDto {
+    let spec = object.spec.clone();
     SecretOrConfigDto {
-        id: payload.id.clone(),
-        meta: MetaDto::from(&payload.meta),
+        id: object.id.clone(),
+        meta: MetaDto::from(&object.meta),
         spec: match kind {
             SecretOrConfigKind::Secret => SecretOrConfigSpec {
                 data: Bytes::new(),

@@ -1,5 +1,5 @@
 //! Sends each connected node the changes to its assignments, in rounds. Paces the rounds, and limits how many
-//! nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/cache.rs` holds
+//! nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/catalog.rs` holds
 //! the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_model::*;
-use skep_orchestrator::assign::cache::Catalog;
+use skep_orchestrator::assign::catalog::Catalog;
 use skep_orchestrator::assign::view::View;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;

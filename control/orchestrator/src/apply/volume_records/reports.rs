@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 
-use super::generation::{establish, relocate, transfer_replications, update};
+use super::lifecycle::{establish, relocate, transfer_replications, update};
 use crate::apply::context::{ApplyContext, ApplyResult};
 use crate::state::{By, ClusterState};
 use crate::volume_data::records::decision::{is_unavailable, pending_scan};

@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::generation::{
+use super::lifecycle::{
     add_user, create, establish, relocate, remove_user, start_generation, start_generation_from_backup,
     update,
 };
@@ -31,7 +31,7 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     if let Some(record) = records.iter().find(with_data) {
         task.volume_node.clone_from(&record.node_id);
     }
-    for id in ids(&records) {
+    for id in records.iter().map(|record| record.id.clone()).collect::<Vec<_>>() {
         add_user(state, &id, &user);
     }
 }
@@ -184,8 +184,4 @@ pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
             None => {}
         }
     }
-}
-
-fn ids(records: &[&VolumeRecord]) -> Vec<VolumeId> {
-    records.iter().map(|record| record.id.clone()).collect()
 }

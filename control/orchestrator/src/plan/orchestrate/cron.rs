@@ -73,7 +73,7 @@ fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u6
 }
 
 fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunService {
-    let (state, text) = match progress.failed.as_slice() {
+    let (state, message) = match progress.failed.as_slice() {
         [] => (RunState::Complete, String::new()),
         [task] => (RunState::Failed, failure_reason(task).to_string()),
         [first, ..] => {
@@ -88,7 +88,7 @@ fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunServ
         service_id: service.id.clone(),
         state: state as i32,
         iteration,
-        message: text,
+        message,
         ..RunService::default()
     }
 }

@@ -10,7 +10,7 @@ use skep_model::*;
 use crate::plan::restart::{self, ReplaceReason};
 use crate::plan::round::{Round, Slots, tasks_at};
 use crate::plan::slot::{self, SlotState, remove, replace, shut_down, slot_state};
-use crate::plan::update::Update;
+use crate::plan::update::{self, Update};
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::{constraint, imported_services};
@@ -70,20 +70,13 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
 /// The nodes that should have a task of the service. Includes paused nodes, which keep an existing task but
 /// get no new one.
 fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a NodeId, &'a Node> {
-    let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
     nodes
-        .filter(|(_, node)| !restart::is_lost(Some(node)) && meets(node))
+        .filter(|(_, node)| {
+            !restart::is_lost(Some(node)) && constraint::allows_node(&service.spec.task, node)
+        })
         .map(|(id, node)| (id, &**node))
         .collect()
-}
-
-/// Whether the node meets the service's constraints. The constraints' syntax was checked when the service was
-/// created.
-pub fn meets_constraints(service: &Service, node: &Node) -> bool {
-    let texts = service.spec.task.placement.as_ref();
-    let texts = texts.map_or(&[][..], |placement| &placement.constraints);
-    constraint::parse_all(texts).is_some_and(|all| constraint::all_met(&all, node))
 }
 
 fn is_paused(node: &Node) -> bool {
@@ -115,9 +108,6 @@ fn update_participants<'a>(
 /// Returns false if the slot has a newer, up-to-date task. In that case the node got the update, and `task`
 /// still runs only because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
-    let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_current = |task: &Task| is_up_to_date(service, task, Some(node));
-    matches!(state, "completed" | "rollback_completed")
-        && !is_current(task)
-        && !slot.last().is_some_and(|newest| is_current(newest))
+    update::is_complete(service) && !is_current(task) && !slot.last().is_some_and(|newest| is_current(newest))
 }

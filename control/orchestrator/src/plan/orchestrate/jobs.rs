@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 
-use super::global::meets_constraints;
+use crate::constraint;
 use crate::plan::restart::{self, ReplaceReason};
 use crate::plan::round::{MAX_STEPS_PER_ROUND, Round, Slots, tasks_at};
 use crate::plan::slot::{fill, remove, replace, shut_down};
@@ -31,6 +31,7 @@ impl JobRun<'_> {
         }
     }
 
+    /// Whether the slot has a task of another active run.
     fn is_taken(&self, slot: &[&Task]) -> bool {
         let other = |task: &&Task| task.job_iteration.is_some_and(|i| self.others.contains(&i));
         slot.iter().any(other)
@@ -78,9 +79,9 @@ fn slot_state<'a>(round: &Round, slot: &[&'a Task]) -> JobSlotState<'a> {
 fn current_run_tasks<'a>(round: &mut Round<'a, '_>, job_run: &JobRun, slot: &[&'a Task]) -> Vec<&'a Task> {
     let is_current = |task: &&Task| task.job_iteration == Some(job_run.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
-    let gone = |task: &&Task| task.preassigned || !has_ended(task);
-    let gone: Vec<&Task> = older.into_iter().filter(gone).collect();
-    remove(round, &gone);
+    let must_go = |task: &&Task| task.preassigned || !has_ended(task);
+    let obsolete: Vec<&Task> = older.into_iter().filter(must_go).collect();
+    remove(round, &obsolete);
     current
 }
 
@@ -186,7 +187,7 @@ pub fn reconcile_global<'a>(
         let key = SlotKey::Node(id);
         let is_eligible = node.state() == NodeState::Ready
             && node.spec.availability() == Availability::Active
-            && meets_constraints(service, node);
+            && constraint::allows_node(&service.spec.task, node);
         if is_eligible && !taken.contains(&key) {
             fill(round, service, tasks_at(slots, key), key, false);
             is_running = true;

@@ -18,7 +18,7 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
         .map(|(key, slot)| (*key, slot_state(round, service, slot)))
         .collect();
     let replicas = replicas_of(&service.spec);
-    let occupied = states.values().filter(|f| f.task().is_some()).count() as u64;
+    let occupied = states.values().filter(|state| state.task().is_some()).count() as u64;
     if occupied > replicas {
         for slot in slots_to_remove(&states, occupied - replicas) {
             states.insert(slot, SlotState::Vacant);
@@ -69,7 +69,7 @@ fn fill<'a>(
     mut missing: u64,
     update: &Update,
 ) {
-    let taken = |key: &SlotKey| states.get(key).is_some_and(|f| f.task().is_some());
+    let taken = |key: &SlotKey| states.get(key).is_some_and(|state| state.task().is_some());
     let mut number = 1;
     while missing > 0 && round.plan.steps.len() < MAX_STEPS_PER_ROUND {
         let key = SlotKey::Slot(number);

@@ -85,7 +85,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
         let cause = format!(
             "because task {} does not run after {} s: {reason}",
             task.id,
-            deadline / 1_000_000_000
+            deadline / SECOND
         );
         pause_or_roll_back(round, service, action, &cause);
         return true;

@@ -30,9 +30,9 @@ pub enum Event {
     RemoveService(&'static str),
     Attach(u8, &'static str, &'static str),
     Detach(u8, &'static str),
-    Address(u8, Option<&'static str>),
-    RemoveAddress(u8),
-    MoveAddress(u8, &'static str),
+    AddFloatingIp(u8, Option<&'static str>),
+    RemoveFloatingIp(u8),
+    MoveFloatingIp(u8, &'static str),
     /// A node reports a state for the nth task. The reporting node may be the task's own node or another one.
     Report(usize, TaskState, Option<&'static str>),
     Advance(i64),
@@ -192,9 +192,9 @@ fn event() -> impl Strategy<Value = Event> {
         1 => select(SECRETS.to_vec()).prop_map(Event::RemoveSecret),
         2 => (0u8..4, node(), network()).prop_map(|(i, n, w)| Event::Attach(i, n, w)),
         1 => (0u8..4, node()).prop_map(|(i, n)| Event::Detach(i, n)),
-        3 => (0u8..4, prop::option::weighted(0.2, node())).prop_map(|(i, n)| Event::Address(i, n)),
-        1 => (0u8..4).prop_map(Event::RemoveAddress),
-        1 => (0u8..4, node()).prop_map(|(i, n)| Event::MoveAddress(i, n)),
+        3 => (0u8..4, prop::option::weighted(0.2, node())).prop_map(|(i, n)| Event::AddFloatingIp(i, n)),
+        1 => (0u8..4).prop_map(Event::RemoveFloatingIp),
+        1 => (0u8..4, node()).prop_map(|(i, n)| Event::MoveFloatingIp(i, n)),
         4 => (0usize..30, state, reporter).prop_map(|(i, s, n)| Event::Report(i, s, n)),
         2 => (0i64..200).prop_map(Event::Advance),
         6 => Just(Event::PlanOnce),
@@ -306,7 +306,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             remove: true,
             ..Default::default()
         }),
-        Event::Address(number, only) => Change::CreateFloatingIp(CreateFloatingIp {
+        Event::AddFloatingIp(number, only) => Change::CreateFloatingIp(CreateFloatingIp {
             id: floating_ip(*number).into(),
             spec: FloatingIpSpec {
                 address: format!("{}/24", floating_ip(*number)),
@@ -314,10 +314,10 @@ fn change(world: &World, event: &Event) -> Option<Change> {
                 constraints: only.iter().map(|node| format!("node.id=={node}")).collect(),
             },
         }),
-        Event::RemoveAddress(number) => Change::RemoveFloatingIp(RemoveFloatingIp {
+        Event::RemoveFloatingIp(number) => Change::RemoveFloatingIp(RemoveFloatingIp {
             id: floating_ip(*number).into(),
         }),
-        Event::MoveAddress(number, node) => Change::MoveFloatingIp(MoveFloatingIp {
+        Event::MoveFloatingIp(number, node) => Change::MoveFloatingIp(MoveFloatingIp {
             id: floating_ip(*number).into(),
             node_id: (*node).into(),
         }),

@@ -99,7 +99,7 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
         assert!(address.moved_to == 0 || address.owners.first() == Some(&address.moved_to));
         let Some(known) = before.floating_ips.get(id).filter(|a| a.index == address.index) else {
             assert!(
-                address.index > before.last_ingress_index,
+                address.index > before.last_floating_ip_index,
                 "a number is given again"
             );
             continue;

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::Model;
 use super::oracle::Data;
 use crate::assign::assign;
-use crate::volume_data::records::disk_state::{self, DiskState, Step};
+use crate::volume_data::records::verify_on_node::{self, DiskState, Step};
 
 /// The data of some volumes at one point in time, by name.
 pub type Contents = BTreeMap<String, Option<Data>>;
@@ -72,7 +72,7 @@ impl Host {
     /// The data for a backup, a copy or a move. `None` if a volume does not have its valid data.
     fn read(&mut self, items: &Assignments, names: &[String]) -> Option<Contents> {
         for item in names.iter().filter_map(|name| items.volumes.get(name)) {
-            match disk_state::step(item, &self.on_disk(&item.expected.name)) {
+            match verify_on_node::step(item, &self.on_disk(&item.expected.name)) {
                 Step::Use => {}
                 Step::Mark => self.mark(item.expected.clone()),
                 _ => return None,
@@ -178,7 +178,7 @@ impl Model {
         let Some(item) = items.volumes.get(name) else {
             return true;
         };
-        let step = disk_state::step(item, &host.on_disk(name));
+        let step = verify_on_node::step(item, &host.on_disk(name));
         let data = match step {
             Step::Use | Step::Create => return true,
             Step::Wait(_) => return false,
@@ -351,7 +351,8 @@ impl Model {
         let standby = self
             .host_of(&copy.to)
             .filter(|standby| !self.hosts[*standby].is_off);
-        let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.interval;
+        let is_old = |at: Timestamp| self.world.now - at >= item.interval;
+        let is_due = item.is_source && !item.is_paused && copy.newest_at().is_none_or(is_old);
         let Some(standby) = standby.filter(|_| is_due) else {
             return;
         };
@@ -361,7 +362,10 @@ impl Model {
         self.hosts[standby].received.insert(item.id.to_string(), contents);
         let status = ReplicationStatus {
             port: Some(1),
-            at: self.world.now,
+            times: Some(RecoveryTimes {
+                newest_at: self.world.now,
+                ..RecoveryTimes::default()
+            }),
             ..ReplicationStatus::default()
         };
         let id = item.id.clone();
@@ -383,11 +387,11 @@ impl Model {
         let mut is_recorded = report.scan == 0;
         for (name, item) in &items.volumes {
             if item.source() == VolumeSource::Existing
-                && disk_state::step(item, &host.on_disk(name)) == Step::Mark
+                && verify_on_node::step(item, &host.on_disk(name)) == Step::Mark
             {
                 host.mark(item.expected.clone());
             }
-            let state = disk_state::state(item, &host.on_disk(name));
+            let state = verify_on_node::state(item, &host.on_disk(name));
             is_recorded &= state == item.state();
             report.statuses.push(VolumeStatus {
                 id: item.expected.id.clone(),

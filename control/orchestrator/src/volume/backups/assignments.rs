@@ -72,13 +72,11 @@ fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment 
     let users = local_volumes::live_users(state, &job.node_id, &job.volumes);
     for service in users.filter_map(|task| state.services.get(&task.service_id)) {
         assignment.max_pause = assignment.max_pause.max(backup_labels::max_pause(&service.spec));
-        match backup_labels::get(&service.spec, backup_labels::PRE_BACKUP_COMMAND) {
-            "" => {}
-            command => drop(
-                assignment
-                    .before
-                    .insert(service.id.to_string(), command.to_string()),
-            ),
+        let command = backup_labels::get(&service.spec, backup_labels::PRE_BACKUP_COMMAND);
+        if !command.is_empty() {
+            assignment
+                .before
+                .insert(service.id.to_string(), command.to_string());
         }
     }
     assignment

@@ -62,6 +62,7 @@ impl<'a> Policy<'a> {
         policy
     }
 
+    /// Adds a group, and merges it with all groups that share one of its volumes.
     fn add(&mut self, mut new: ConsistencyGroup<'a>) {
         while let Some(at) = self
             .groups

@@ -61,9 +61,8 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         .map_or(repository.since, |at| at.max(repository.since));
     if is_idle && now >= unpruned_since + PRUNE_INTERVAL {
         // Prune on the node that made the newest backup, because that node is known to reach the repository.
-        let is_ready = |id: &NodeId| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
-        let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
+        let usable = records.filter(|record| record.backup.is_some() && state.is_ready(&record.node_id));
         let newest = usable.max_by_key(|record| record.last_backup_at());
         changes.extend(newest.map(|record| start(VolumeJobKind::Prune, &record.node_id, Vec::new())));
     }
@@ -169,6 +168,7 @@ pub fn due_at(state: &ClusterState, node_id: &NodeId, group: &ConsistencyGroup) 
         !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
     };
     let saved = local.map(|record| record.filter(is_current).and_then(VolumeRecord::last_backup_at));
+    // `None` sorts first, so one volume without a current backup makes the group count as never backed up.
     match saved.min()? {
         None => {
             let with_data = group

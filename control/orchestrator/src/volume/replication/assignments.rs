@@ -21,7 +21,6 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
         ));
     }
     for lease in state.volume_leases.values() {
-        let is_node = |id: &NodeId| id == node_id;
         if lease.node_id == node_id {
             let address = |id| {
                 state
@@ -41,7 +40,7 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
                 is_reported: lease.is_armed,
                 ..LeaseAssignment::default()
             });
-        } else if lease.witnesses.iter().any(is_node) {
+        } else if lease.witnesses.contains(node_id) {
             let has_standby =
                 || !failover::complete_standbys(state, &lease.node_id, &lease.terms.volumes).is_empty();
             assignments.put(LeaseAssignment {
@@ -51,7 +50,7 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
                 },
                 is_lost: lease.is_lost,
                 is_vote_wanted: lease.is_armed && !state.may_run(&lease.node_id) && has_standby(),
-                is_reported: lease.votes.iter().any(is_node),
+                is_reported: lease.votes.contains(node_id),
                 ..LeaseAssignment::default()
             });
         }
@@ -69,7 +68,7 @@ fn replication_assignment(
     } else {
         &replication.from
     });
-    let is_restored = state.volume_jobs.values().any(|job| {
+    let is_being_restored = state.volume_jobs.values().any(|job| {
         job.kind() == VolumeJobKind::Restore
             && job
                 .first_shared_volume(&replication.from, &replication.volumes)
@@ -77,7 +76,7 @@ fn replication_assignment(
     });
     // A restore pauses only the source's side of the replication. The standby node stays active, because it
     // may have to send the data for the restore.
-    let is_paused = is_source && (is_restored || replication.is_forbidden)
+    let is_paused = is_source && (is_being_restored || replication.is_forbidden)
         || failover::in_progress(state, &replication.from, &replication.volumes).is_some();
     ReplicationAssignment {
         id: replication.id.clone(),

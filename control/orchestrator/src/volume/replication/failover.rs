@@ -23,7 +23,7 @@ pub fn complete_standbys<'a>(
     let mut replications: Vec<_> = all
         .filter(|replication| replication.is_complete() && replication.covers(node_id, volumes))
         .collect();
-    replications.sort_by_key(|replication| std::cmp::Reverse(replication.standby.at));
+    replications.sort_by_key(|replication| std::cmp::Reverse(replication.newest_at()));
     replications
 }
 
@@ -145,13 +145,11 @@ pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Re
             from: replication.from.clone(),
             to: replication.to.clone(),
             services: group.services().into_iter().map(str::to_string).collect(),
-            recovery_point: Some(RecoveryPoint {
-                replication_id: replication.id.clone(),
-                at: replication.standby.at,
-            }),
+            recovery_point: replication.newest_recovery_point(),
             ..VolumeMove::default()
         })
     };
+    // Use the newest standby that can take over. If none can, return the error of the newest.
     let mut results = complete_standbys(state, node_id, volumes)
         .into_iter()
         .map(fail_over_to);
@@ -209,13 +207,10 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &NodeId) -> Op
             && replication.expires_at.is_none()
             && state.nodes.contains_key(&replication.to)
     })?;
-    if let Some(advice) = rejoin_advice(state, node_id) {
-        return Some(format!(
-            "node {} has volumes, and {advice}",
-            state.name_of_node(node_id)
-        ));
-    }
     let name = state.name_of_node(node_id);
+    if let Some(advice) = rejoin_advice(state, node_id) {
+        return Some(format!("node {name} has volumes, and {advice}"));
+    }
     let standby = state.name_of_node(&replication.to);
     let advice = if has_source(state, node_id, &replication.volumes) {
         format!("Run 'skep volume move --from {name}' first")

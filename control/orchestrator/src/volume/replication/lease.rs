@@ -1,9 +1,9 @@
 //! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when
 //! a standby takes over. The nodes' side is in `agent/volume/src/leases/core/`.
 //!
-//! Each lease has *witnesses*, which are other nodes. The node with the data runs its tasks only while half
-//! of the witnesses renew the lease. Together with the node itself, they form a majority. Renewal needs no
-//! manager.
+//! Each lease has *witnesses*, which are other nodes. The node with the data runs its tasks only while at
+//! least half of the witnesses renew the lease. Together with the node itself, they form a majority. Renewal
+//! needs no manager.
 //!
 //! A standby takes over only after more than half of the witnesses have *voted* for a failover. The lease has
 //! then expired permanently. A witness votes once it has received nothing for the whole failover timeout, and

@@ -94,11 +94,12 @@ fn reconcile_group(
     // are up to date: a standby node that has just come back must catch up first.
     let newest = replications
         .iter()
-        .map(|replication| replication.standby.at)
-        .max()
-        .unwrap_or(0);
+        .filter_map(|replication| replication.newest_at())
+        .max();
     let is_current = |replication: &VolumeReplication| {
-        replication.is_complete() && newest.saturating_sub(replication.standby.at) <= 3 * replication.interval
+        newest
+            .zip(replication.newest_at())
+            .is_some_and(|(newest, at)| newest.saturating_sub(at) <= 3 * replication.interval)
     };
     if let Some(best) = working()
         .filter(|replication| is_current(replication))
@@ -126,9 +127,12 @@ fn reconcile_group(
     }
 }
 
+/// Whether the standby node must be replaced (see [`STALL_TIMEOUT`]).
 fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestamp) -> bool {
-    let is_old = now.saturating_sub(replication.standby.at.max(replication.created_at))
-        > STALL_TIMEOUT.max(3 * replication.interval);
+    let last_progress = replication
+        .newest_at()
+        .map_or(replication.created_at, |at| at.max(replication.created_at));
+    let is_old = now.saturating_sub(last_progress) > STALL_TIMEOUT.max(3 * replication.interval);
     let fails = !state.is_ready(&replication.to) || !replication.standby.error.is_empty();
     is_old && fails || !state.nodes.contains_key(&replication.to)
 }
@@ -165,6 +169,7 @@ fn standby_node_for<'a>(
     fitting.or(nodes.first()).copied()
 }
 
+/// Handles a standby copy that no group needs: removes it, or sets the time at which it expires.
 fn retire(
     state: &ClusterState,
     replication: &VolumeReplication,

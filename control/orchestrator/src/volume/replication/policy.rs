@@ -18,6 +18,7 @@ pub struct ConsistencyGroup<'a> {
     pub node_id: &'a NodeId,
     /// The volume names, sorted.
     pub volumes: Vec<String>,
+    /// The same volumes, with the tasks that use them.
     pub linked: MoveGroup<'a>,
     pub settings: Result<Settings, Exclusion>,
 }
@@ -83,10 +84,7 @@ impl ConsistencyGroup<'_> {
     /// Whether all services of the group let this node store their data.
     pub fn allows(&self, state: &ClusterState, node: &Node) -> bool {
         self.linked.tasks().iter().all(|task| {
-            let service = state.services.get(&task.service_id);
-            let label = service
-                .map_or(&task.service.labels, |service| &service.spec.labels)
-                .get(labels::NODES);
+            let label = local_volumes::labels_of(state, task).get(labels::NODES);
             labels::allows(label.map_or(labels::default_nodes(state), String::as_str), node)
         })
     }
@@ -114,7 +112,7 @@ impl ConsistencyGroup<'_> {
     pub fn best_standby<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeReplication> {
         self.replications(state)
             .into_iter()
-            .max_by_key(|replication| (replication.standby.at, replication.created_at))
+            .max_by_key(|replication| (replication.newest_at(), replication.created_at))
     }
 
     /// Explains to users why the group has no standby copy.
@@ -207,9 +205,11 @@ fn failed_precondition(
         .or_else(unused)
 }
 
-/// Whether the standby's recovery point is older than three intervals plus two minutes at `now`.
+/// Whether the standby's recovery point is missing, or older than three intervals plus two minutes at `now`.
 pub fn is_too_old(replication: &VolumeReplication, now: Timestamp) -> bool {
-    now.saturating_sub(replication.standby.at) > 3 * replication.interval + 120 * SECOND
+    replication
+        .newest_at()
+        .is_none_or(|at| now.saturating_sub(at) > 3 * replication.interval + 120 * SECOND)
 }
 
 /// Returns the reason why replication makes no progress, if one is known.

@@ -16,7 +16,7 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     for record in state.volumes.by(By::Node, node_id) {
         if record.node_id == node_id {
             assignments.put(volume_assignment(state, record));
-        } else if record.previous_nodes.iter().any(|id| id == node_id)
+        } else if record.previous_nodes.contains(node_id)
             && !assignments.volumes.contains_key(&record.name)
             && lookup::has_stray_task(state, record, node_id)
         {

@@ -72,7 +72,7 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     }
     if let Some(replication) = lookup::newest_standby(state, record) {
         let description = format!("on {}", state.name_of_node(&replication.to));
-        add("copy".to_string(), &description, Some(replication.standby.at));
+        add("copy".to_string(), &description, replication.newest_at());
     }
     match &record.backup {
         _ if record.has_unrecorded_backups => add("backup".to_string(), "the newest in the repository", None),

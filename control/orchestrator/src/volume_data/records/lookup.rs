@@ -77,8 +77,7 @@ pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
         let previous_node = imported_services::pinned_node(state, task).unwrap_or(&task.volume_node);
         let node_id = pinned.map_or(previous_node, |record| &record.node_id);
         let fits = |record: &&VolumeRecord| {
-            let was_on_node =
-                record.node_id == node_id || record.previous_nodes.iter().any(|id| id == node_id);
+            let was_on_node = record.node_id == node_id || record.previous_nodes.contains(node_id);
             was_on_node || !state.nodes.contains_key(node_id) || is_lost(state, record)
         };
         let found = match mount.follows_slot {
@@ -117,9 +116,8 @@ fn host_volume<'a>(state: &'a ClusterState, node_id: &NodeId, name: &str) -> Opt
 
 /// Whether the task's constraints allow the node. True for a node that was removed.
 pub fn allows(state: &ClusterState, task: &Task, node_id: &NodeId) -> bool {
-    let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
     let node = state.nodes.get(node_id);
-    node.is_none_or(|node| constraint::first_unmet(texts, node).is_none())
+    node.is_none_or(|node| constraint::allows_node(&task.spec, node))
 }
 
 /// Builds a placeholder task, without an id, for a slot of the service.
@@ -163,6 +161,7 @@ pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &Nod
         && tasks.any(|task| should_run(task) && record.users.contains(&local_volumes::user_of(task)))
 }
 
+/// Whether the volume's node was removed from the swarm. A node that is only down does not count.
 pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
@@ -205,12 +204,11 @@ pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Opt
             replication.covers(&record.node_id, name) && state.nodes.contains_key(&replication.to)
         })
         .filter(|replication| {
-            replication.is_complete()
-                && record
-                    .last_backup_at()
-                    .is_none_or(|at| replication.standby.at >= at)
+            replication
+                .newest_at()
+                .is_some_and(|newest| record.last_backup_at().is_none_or(|at| newest >= at))
         })
-        .max_by_key(|replication| replication.standby.at)
+        .max_by_key(|replication| replication.newest_at())
 }
 
 /// Whether the volume may have data in a backup or a standby copy.

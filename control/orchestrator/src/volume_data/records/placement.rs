@@ -84,6 +84,7 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
     let mut exclusions = Vec::new();
+    // These nodes have only a leftover volume of the same name. They are used if no other node is eligible.
     let mut last_resort = Vec::new();
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
         for other in local_volumes::named(state, &record.name).filter(|other| other.id != record.id) {
@@ -116,14 +117,12 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     for node_id in state.nodes.keys() {
         let mut others = group.tasks.iter().skip(1);
         if let Some(task) = others.find(|task| !lookup::allows(state, task, node_id)) {
-            let text = format!(
-                "service {} shares a volume, and may not run there",
-                task.service.name
-            );
-            let node_id = node_id.clone();
             exclusions.push(NodeExclusion {
-                node_id,
-                reason: text,
+                node_id: node_id.clone(),
+                reason: format!(
+                    "service {} shares a volume, and may not run there",
+                    task.service.name
+                ),
             });
         }
     }

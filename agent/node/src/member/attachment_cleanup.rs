@@ -25,7 +25,7 @@ pub async fn run(engine: Engine, client: Arc<NodeClient>, desired: watch::Receiv
     loop {
         let current = desired.borrow().clone();
         if let Err(error) = sweep(&engine, &client, &current, &mut empty_since).await {
-            tracing::debug!(error = %chain(&error), "look for containers of attachments");
+            tracing::debug!(error = %chain(&error), "list the containers of attachments");
         }
         wait(&engine).await;
     }
@@ -88,6 +88,6 @@ async fn release(client: &NodeClient, node_id: &NodeId, attachment: &AttachmentA
     };
     match client.update_attachment(request).await {
         Ok(_) => tracing::info!(attachment = %attachment.id, "the address of a removed container is free"),
-        Err(error) => tracing::warn!(error = %chain(&error), "give an address back"),
+        Err(error) => tracing::warn!(error = %chain(&error), "release an address"),
     }
 }

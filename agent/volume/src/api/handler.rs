@@ -1,12 +1,8 @@
-//! Handles the `skep volume` commands about backups, on a manager (`POST /skep/backups`). No response
-//! contains a secret.
-
-use std::collections::BTreeSet;
+//! Handles the requests of `POST /skep/backups` on a manager.
 
 use anyhow::{Context, anyhow, bail, ensure};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
 use skep_manager::{ControlError, Manager};
 use skep_model::id::object_id;
 use skep_model::*;
@@ -22,232 +18,213 @@ use skep_orchestrator::volume::replication::failover::recovery_advice;
 use skep_orchestrator::volume_data::{backup_labels, local_volumes};
 use skep_storage::backups::Backup;
 
-use crate::backups::client::{Work, run_worker};
+use super::requests::{
+    Body, GetRepository, JobRow, ListBackups, ListJobs, ListReplications, ProbeResult, RemoveRepository,
+    ReplicationBody, RepositoryConfig, RepositoryInfo, Request, SetRepository, StartJob, VolumeLocation,
+};
 use crate::backups::other_swarms;
+use crate::backups::worker_client::{Work, run_worker};
 use crate::identity::requests as choices;
-use crate::identity::requests::ChooseRequest;
-use crate::replication;
-
-/// A repository, as specified by the user.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub struct RepositoryConfig {
-    pub location: String,
-    pub endpoint: String,
-    pub region: String,
-    pub key_id: String,
-    pub secret_key: String,
-    pub session_token: String,
-    pub roots: String,
-}
-
-/// A `skep volume` request.
-#[derive(Serialize, Deserialize)]
-pub enum Request {
-    /// Returns the [`RepositoryInfo`], if the swarm has a repository.
-    Repository,
-    /// Checks what a location holds, and returns a [`ProbeResult`].
-    Probe(RepositoryConfig),
-    /// Sets the repository, and returns whether its access key may delete files. If no password is given, the
-    /// swarm's master key must be able to open the repository.
-    SetRepository {
-        config: RepositoryConfig,
-        password: Option<String>,
-        is_password_new: bool,
-        schedule: Option<String>,
-        /// The value of `--recover`. It is required if a new repository has volumes of other swarms.
-        recover: Option<String>,
-    },
-    /// Takes over the volumes of the swarm with this id. Returns one line of text per volume.
-    Recover(String),
-    SetSchedule(String),
-    RemoveRepository,
-    ConfirmPassword(String),
-    AddPassword(String),
-    /// Returns all backups in the repository.
-    Backups,
-    /// Returns the volume's [`VolumeLocation`].
-    Locate {
-        volume: String,
-        node: Option<String>,
-    },
-    /// Starts a job, and returns its id. `kind` is the number of a [`VolumeJobKind`].
-    Start {
-        kind: i32,
-        node_id: Option<NodeId>,
-        volumes: Vec<String>,
-        backup: String,
-        backup_at: Timestamp,
-        recovery_point: Option<RecoveryPoint>,
-    },
-    /// Returns a [`JobRow`] for each job, oldest first.
-    Jobs,
-    Cancel(VolumeJobId),
-    /// Returns a [`choices::VolumeDescription`] of the volume with this name or id.
-    DescribeVolume(String),
-    ChooseVolume(ChooseRequest),
-    /// See `replication/requests.rs`.
-    Replication(replication::requests::Request),
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct RepositoryInfo {
-    pub location: String,
-    pub endpoint: String,
-    pub schedule: String,
-    pub is_password_confirmed: bool,
-}
-
-/// Whether a location holds a repository, and whether it is this swarm's.
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub enum ProbeResult {
-    Nothing,
-    OwnRepository,
-    OtherRepository,
-}
-
-/// A volume's node, consistency group and services.
-#[derive(Serialize, Deserialize)]
-pub struct VolumeLocation {
-    pub swarm: ClusterId,
-    pub node_id: NodeId,
-    pub node: String,
-    /// The volume's id; empty if it has no record.
-    pub id: VolumeId,
-    /// The volumes that are saved at one point in time.
-    pub volumes: Vec<String>,
-    /// The services that run with these volumes.
-    pub services: BTreeSet<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct JobRow {
-    pub id: VolumeJobId,
-    pub kind: String,
-    pub node: String,
-    pub volumes: Vec<String>,
-    /// The creation time in Unix seconds.
-    pub created_at: i64,
-    /// `waiting`, or the name of a [`VolumeJobPhase`].
-    pub phase: String,
-    pub is_open: bool,
-    #[serde(flatten)]
-    pub status: VolumeJobStatus,
-}
+use crate::replication::requests as replication;
 
 /// Handles one request, and returns its response.
 ///
 /// # Errors
 /// Fails if the request is invalid or cannot be carried out. The error's text is meant for users.
-pub async fn handle_request(
-    manager: &Manager,
-    local_node_id: &NodeId,
-    request: Value,
-) -> anyhow::Result<Value> {
+pub async fn handle_request(manager: &Manager, local_node_id: &NodeId, body: Value) -> anyhow::Result<Value> {
     // Discard the parser's error, because it could quote a secret.
-    let request =
-        serde_json::from_value(request).map_err(|_| anyhow!("the agent does not understand the request"))?;
+    let body: Body =
+        serde_json::from_value(body).map_err(|_| anyhow!("the agent does not understand the request"))?;
     let state = manager.state().borrow().clone();
-    let repository = || {
-        state
-            .backup_repository
-            .as_deref()
-            .context("the swarm has no backup repository: set one with 'skep volume repository'")
-    };
-    let change = match request {
-        Request::Repository => return Ok(json!(state.backup_repository.as_deref().map(repository_info))),
-        Request::Probe(config) => return Ok(json!(probe(&state, config).await?)),
-        Request::Backups => return work(&repository()?.config, Work::List).await,
-        Request::Locate { volume, node } => return Ok(json!(locate(&state, &volume, node.as_deref())?)),
-        Request::Jobs => return Ok(json!(jobs(&state))),
-        Request::SetRepository {
-            config,
-            password,
-            is_password_new,
-            schedule,
-            recover,
-        } => {
-            let (repository, may_remove) =
-                connect(&state, config, password, is_password_new, schedule).await?;
-            let is_known = state
-                .backup_repository
-                .as_ref()
-                .is_some_and(|old| old.config.master_key == repository.config.master_key);
-            if !is_known || recover.is_some() {
-                let backups: Vec<Backup> = work(&repository.config, Work::List).await?;
-                other_swarms::volumes(&state, &backups, recover.as_deref(), now())?;
-            }
-            propose(manager, set_repository(Some(repository))).await?;
-            return Ok(json!(may_remove));
-        }
-        Request::Recover(swarm) => return Ok(json!(recover(manager, &repository()?.config, &swarm).await?)),
-        Request::DescribeVolume(volume) => return Ok(json!(choices::describe(&state, &volume, now())?)),
-        Request::ChooseVolume(request) => choices::choose(&state, request)?,
-        Request::SetSchedule(text) => set_repository(Some(BackupRepository {
-            schedule: validate_schedule(text)?,
-            ..repository()?.clone()
-        })),
-        Request::RemoveRepository => set_repository(None),
-        Request::ConfirmPassword(password) => {
-            // An earlier password is accepted too, but it can only be verified by opening the repository.
-            if digest(&password) != repository()?.unconfirmed_password {
-                let repository_config = &repository()?.config;
-                ensure!(
-                    work::<bool>(repository_config, Work::Exists).await?,
-                    "this node finds no repository in {}",
-                    repository_config.location
-                );
-                work::<Value>(
-                    repository_config,
-                    Work::Connect {
-                        password: Some(password),
-                    },
-                )
-                .await?;
-            }
-            Change::SetBackupPassword(SetBackupPassword::default())
-        }
-        Request::AddPassword(password) => {
-            let unconfirmed = digest(&password);
-            work::<()>(&repository()?.config, Work::AddPassword { password }).await?;
-            Change::SetBackupPassword(SetBackupPassword { unconfirmed })
-        }
-        Request::Start {
-            kind,
-            node_id,
-            volumes,
-            backup,
-            backup_at,
-            recovery_point,
-        } => {
-            let id = VolumeJobId::from(object_id(rand::random()));
-            let node_id = node_id.unwrap_or_else(|| local_node_id.clone());
-            let job = VolumeJob {
-                id: id.clone(),
-                kind,
-                node_id,
-                volumes,
-                backup,
-                backup_at,
-                recovery_point,
-                ..VolumeJob::default()
+    match body {
+        Body::Repository => respond(
+            &GetRepository,
+            state.backup_repository.as_deref().map(repository_info),
+        ),
+        Body::Probe(request) => respond(&request, probe(&state, &request.0).await?),
+        Body::SetRepository(request) => respond(&request, set_repository(manager, &state, &request).await?),
+        Body::Recover(request) => respond(
+            &request,
+            recover(manager, &current_repository(&state)?.config, &request.0).await?,
+        ),
+        Body::SetSchedule(request) => {
+            let repository = BackupRepository {
+                schedule: validate_schedule(request.0.clone())?,
+                ..current_repository(&state)?.clone()
             };
-            check_job(&state, &job)?;
-            propose(manager, Change::StartVolumeJob(job)).await?;
-            return Ok(json!(id));
+            commit(manager, &request, repository_change(Some(repository))).await
         }
-        Request::Replication(request) => {
-            let (response, change) = replication::requests::handle_request(&state, request)?;
-            if let Some(change) = change {
-                propose(manager, change).await?;
+        Body::RemoveRepository => commit(manager, &RemoveRepository, repository_change(None)).await,
+        Body::ConfirmPassword(request) => {
+            check_password(current_repository(&state)?, &request.0).await?;
+            commit(
+                manager,
+                &request,
+                Change::SetBackupPassword(SetBackupPassword::default()),
+            )
+            .await
+        }
+        Body::AddPassword(request) => {
+            let password = request.0.clone();
+            let unconfirmed = digest(&password);
+            work::<()>(
+                &current_repository(&state)?.config,
+                Work::AddPassword { password },
+            )
+            .await?;
+            commit(
+                manager,
+                &request,
+                Change::SetBackupPassword(SetBackupPassword { unconfirmed }),
+            )
+            .await
+        }
+        Body::Backups => {
+            let backups: Vec<Backup> = work(&current_repository(&state)?.config, Work::List).await?;
+            respond(&ListBackups, backups)
+        }
+        Body::Locate(request) => respond(
+            &request,
+            locate(&state, &request.volume, request.node.as_deref())?,
+        ),
+        Body::Start(request) => respond(
+            &request,
+            start_job(manager, &state, local_node_id, &request).await?,
+        ),
+        Body::Jobs => respond(&ListJobs, jobs(&state)),
+        Body::Cancel(request) => {
+            let cancel = CancelVolumeJob {
+                id: request.0.clone(),
+                reason: "the job was cancelled".to_string(),
+            };
+            commit(manager, &request, Change::CancelVolumeJob(cancel)).await
+        }
+        Body::DescribeVolume(request) => respond(&request, choices::describe(&state, &request.0, now())?),
+        Body::ChooseVolume(request) => {
+            let change = choices::choose(&state, &request)?;
+            commit(manager, &request, change).await
+        }
+        Body::Replication(body) => handle_replication(manager, &state, body).await,
+    }
+}
+
+async fn handle_replication(
+    manager: &Manager,
+    state: &ClusterState,
+    body: ReplicationBody,
+) -> anyhow::Result<Value> {
+    match body {
+        ReplicationBody::List => respond(&ListReplications, replication::list(state)),
+        ReplicationBody::SetInterval(request) => {
+            let change = Change::SetReplicationInterval(SetReplicationInterval { interval: request.0 });
+            commit(manager, &request, change).await
+        }
+        ReplicationBody::SetNodes(request) => {
+            let change = replication::set_nodes(state, request.0.clone())?;
+            commit(manager, &request, change).await
+        }
+        ReplicationBody::ProposeFailover(request) => {
+            let proposals =
+                replication::propose_failover(state, request.volume.clone(), request.from.as_deref())?;
+            respond(&request, proposals)
+        }
+        ReplicationBody::StartFailover(request) => {
+            let mut moves = Vec::new();
+            for proposal in &request.0 {
+                moves.push(replication::confirm_failover(state, proposal)?);
             }
-            return Ok(response);
+            let ids: Vec<MoveId> = moves.iter().map(|volume_move| volume_move.id.clone()).collect();
+            propose(manager, Change::StartMoves(StartMoves { moves })).await?;
+            respond(&request, ids)
         }
-        Request::Cancel(id) => Change::CancelVolumeJob(CancelVolumeJob {
-            id,
-            reason: "the job was cancelled".to_string(),
-        }),
+        ReplicationBody::Nearest(request) => {
+            let found = replication::nearest_recovery_point(
+                state,
+                &request.node_id,
+                request.volume.clone(),
+                request.at,
+            );
+            respond(&request, found)
+        }
+    }
+}
+
+/// Encodes a response. The request only determines which type the response must have.
+fn respond<R: Request>(_request: &R, response: R::Response) -> anyhow::Result<Value> {
+    Ok(serde_json::to_value(response)?)
+}
+
+/// Commits the change for a request whose response is empty.
+async fn commit<R: Request<Response = ()>>(
+    manager: &Manager,
+    request: &R,
+    change: Change,
+) -> anyhow::Result<Value> {
+    propose(manager, change).await?;
+    respond(request, ())
+}
+
+fn current_repository(state: &ClusterState) -> anyhow::Result<&BackupRepository> {
+    state
+        .backup_repository
+        .as_deref()
+        .context("the swarm has no backup repository: set one with 'skep volume repository'")
+}
+
+async fn set_repository(
+    manager: &Manager,
+    state: &ClusterState,
+    request: &SetRepository,
+) -> anyhow::Result<bool> {
+    let (repository, may_remove) = connect(state, request).await?;
+    let is_known = state
+        .backup_repository
+        .as_ref()
+        .is_some_and(|old| old.config.master_key == repository.config.master_key);
+    if !is_known || request.recover.is_some() {
+        let backups: Vec<Backup> = work(&repository.config, Work::List).await?;
+        other_swarms::volumes(state, &backups, request.recover.as_deref(), now())?;
+    }
+    propose(manager, repository_change(Some(repository))).await?;
+    Ok(may_remove)
+}
+
+async fn check_password(repository: &BackupRepository, password: &str) -> anyhow::Result<()> {
+    if digest(password) == repository.unconfirmed_password {
+        return Ok(());
+    }
+    // An earlier password is accepted too, but it can only be verified by opening the repository.
+    let config = &repository.config;
+    ensure!(
+        work::<bool>(config, Work::Exists).await?,
+        "this node finds no repository in {}",
+        config.location
+    );
+    let password = Some(password.to_string());
+    work::<IgnoredAny>(config, Work::Connect { password }).await?;
+    Ok(())
+}
+
+async fn start_job(
+    manager: &Manager,
+    state: &ClusterState,
+    local_node_id: &NodeId,
+    request: &StartJob,
+) -> anyhow::Result<VolumeJobId> {
+    let id = VolumeJobId::from(object_id(rand::random()));
+    let job = VolumeJob {
+        id: id.clone(),
+        kind: request.kind,
+        node_id: request.node_id.as_ref().unwrap_or(local_node_id).clone(),
+        volumes: request.volumes.clone(),
+        backup: request.backup.clone(),
+        backup_at: request.backup_at,
+        recovery_point: request.recovery_point.clone(),
+        ..VolumeJob::default()
     };
-    propose(manager, change).await.map(|()| Value::Null)
+    check_job(state, &job)?;
+    propose(manager, Change::StartVolumeJob(job)).await?;
+    Ok(id)
 }
 
 fn now() -> Timestamp {
@@ -260,11 +237,11 @@ fn now() -> Timestamp {
 async fn recover(
     manager: &Manager,
     repository: &RepositoryAssignment,
-    swarm: &str,
+    swarm: &ClusterId,
 ) -> anyhow::Result<Vec<String>> {
     let backups: Vec<Backup> = work(repository, Work::List).await?;
     let state = manager.state().borrow().clone();
-    let volumes = other_swarms::volumes(&state, &backups, Some(swarm), now())?;
+    let volumes = other_swarms::volumes(&state, &backups, Some(swarm.as_str()), now())?;
     let import = ImportVolumes {
         volumes: volumes.clone(),
     };
@@ -286,7 +263,7 @@ async fn work<T: DeserializeOwned>(repository: &RepositoryAssignment, work: Work
         .map_err(|error| anyhow!(error.text))
 }
 
-fn set_repository(repository: Option<BackupRepository>) -> Change {
+fn repository_change(repository: Option<BackupRepository>) -> Change {
     Change::SetBackupRepository(Box::new(SetBackupRepository { repository }))
 }
 
@@ -325,13 +302,13 @@ fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryAs
     }
 }
 
-async fn probe(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result<ProbeResult> {
-    let repository = repository_at(state, config);
+async fn probe(state: &ClusterState, config: &RepositoryConfig) -> anyhow::Result<ProbeResult> {
+    let repository = repository_at(state, config.clone());
     if !work::<bool>(&repository, Work::Exists).await? {
         return Ok(ProbeResult::Nothing);
     }
     let is_own = state.backup_repository.is_some()
-        && work::<Value>(&repository, Work::Connect { password: None })
+        && work::<IgnoredAny>(&repository, Work::Connect { password: None })
             .await
             .is_ok();
     Ok(if is_own {
@@ -341,22 +318,21 @@ async fn probe(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result
     })
 }
 
-async fn connect(
-    state: &ClusterState,
-    config: RepositoryConfig,
-    password: Option<String>,
-    is_password_new: bool,
-    schedule: Option<String>,
-) -> anyhow::Result<(BackupRepository, bool)> {
+/// Opens or creates the requested repository. Also returns whether its access key may delete files.
+async fn connect(state: &ClusterState, request: &SetRepository) -> anyhow::Result<(BackupRepository, bool)> {
     let old = state.backup_repository.as_deref().cloned().unwrap_or_default();
-    let schedule = schedule.or(Some(old.schedule).filter(|text| !text.is_empty()));
+    let schedule = request
+        .schedule
+        .clone()
+        .or(Some(old.schedule).filter(|text| !text.is_empty()));
     let schedule = validate_schedule(schedule.unwrap_or_else(|| DEFAULT_SCHEDULE.to_string()))?;
+    let password = request.password.clone();
     let unconfirmed_password = match &password {
-        Some(password) if is_password_new => digest(password),
+        Some(password) if request.is_password_new => digest(password),
         Some(_) => Vec::new(),
         None => old.unconfirmed_password,
     };
-    let mut repository = repository_at(state, config);
+    let mut repository = repository_at(state, request.config.clone());
     let (master_key, may_remove): (String, bool) = work(&repository, Work::Connect { password }).await?;
     repository.master_key = master_key;
     Ok((

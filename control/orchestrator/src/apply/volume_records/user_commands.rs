@@ -1,11 +1,11 @@
-//! Applies operator commands on volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost
+//! Applies users' commands on volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost
 //! swarm's volumes.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::generation::{
+use super::lifecycle::{
     relocate, start_generation, start_generation_from_backup, transfer_replications, update,
 };
 use super::reports::request_scans;
@@ -86,12 +86,13 @@ fn choose_node(
             transfer_replications(state, volume, node_id);
         }
         relocate(state, at, &volume.id, node_id);
-        update(state, &volume.id, |record| match is_missing {
+        let source = match is_missing {
             // The node has reported no data for this volume. Adopt whatever it has without a marker, such as
             // a manual copy.
-            true => start_generation(record, at, VolumeSource::Adopt),
-            false => start_generation(record, at, VolumeSource::Existing),
-        });
+            true => VolumeSource::Adopt,
+            false => VolumeSource::Existing,
+        };
+        update(state, &volume.id, |record| start_generation(record, at, source));
     }
     Ok(Applied::default())
 }
@@ -168,7 +169,7 @@ pub fn import(state: &mut ClusterState, at: ApplyContext, c: &ImportVolumes) -> 
         };
         state.volumes.insert(record.id.clone(), Arc::new(record));
     }
-    // Ask the nodes to report their volumes, because surviving hosts may have newer data than the backups.
+    // Request volume reports from the nodes, because surviving hosts may have newer data than the backups.
     if state.volumes.len() > count {
         request_scans(state, at);
     }

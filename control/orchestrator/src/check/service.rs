@@ -1,6 +1,6 @@
 //! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and
 //! update settings. Also checks network names, and warns about options that have no effect.
-//! `validate/container.rs` checks the container's options.
+//! `container.rs` checks the container's options.
 //!
 //! These checks do not need the swarm's state. If swarmkit (manager/controlapi) has the same check, Skep uses
 //! the same error text.
@@ -10,10 +10,10 @@ use std::net::IpAddr;
 
 use skep_model::*;
 
+use super::container;
 use crate::errors::{invalid, refuse};
+use crate::state::{is_job, networks_of};
 use crate::{constraint, cron, devices, labels, secret_config, template};
-
-mod container;
 
 /// The smallest CPU limit or reservation, in billionths of a CPU.
 const MIN_NANO_CPUS: i64 = 1_000_000;
@@ -26,7 +26,7 @@ const MAX_PREFERENCES: usize = 32;
 
 /// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63
 /// characters (swarmkit manager/controlapi/common.go).
-pub fn name(name: &str) -> Result<(), Rejection> {
+pub(super) fn validate_name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(invalid("meta: name must be provided"));
     }
@@ -42,26 +42,26 @@ pub fn name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
-    name(&spec.name)?;
-    task(&spec.task)?;
-    let container =
+pub(super) fn validate_spec(spec: &ServiceSpec) -> Result<(), Rejection> {
+    validate_name(&spec.name)?;
+    validate_task(&spec.task)?;
+    let expanded =
         template::spec::expand_with_placeholders(spec).map_err(|error| invalid(error.to_string()))?;
-    container::check(&container)?;
+    container::validate_spec(&expanded)?;
     labels::service_entries(spec)
         .try_for_each(labels::Entry::check_value)
         .map_err(invalid)?;
-    mode(spec)?;
+    validate_mode(spec)?;
     crate::volume_data::bind_mounts::check_label(spec).map_err(invalid)?;
     crate::volume::replication::labels::check(spec).map_err(invalid)?;
     if let Some(e) = &spec.endpoint {
-        endpoint(e)?;
+        validate_endpoint(e)?;
     }
     for config in [&spec.update, &spec.rollback].into_iter().flatten() {
-        update(config)?;
+        validate_update(config)?;
     }
     let mut targets = BTreeSet::new();
-    for network in crate::state::networks_of(spec) {
+    for network in networks_of(spec) {
         if !targets.insert(&network.target) {
             return Err(invalid(format!(
                 "network {} is named twice by the service",
@@ -73,7 +73,7 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
 }
 
 /// Checks the service's mode, like swarmkit manager/controlapi/service.go `validateMode` and `validateJob`.
-fn mode(spec: &ServiceSpec) -> Result<(), Rejection> {
+fn validate_mode(spec: &ServiceSpec) -> Result<(), Rejection> {
     let is_negative = |number: u64| i64::try_from(number).is_err();
     match &spec.mode {
         Some(ServiceMode::Replicated(mode)) if mode.replicas.is_some_and(is_negative) => {
@@ -87,30 +87,30 @@ fn mode(spec: &ServiceSpec) -> Result<(), Rejection> {
         }
         _ => {}
     }
-    if crate::state::is_job(spec) && spec.update.is_some() {
+    if is_job(spec) && spec.update.is_some() {
         return Err(invalid("Jobs may not have an update config"));
     }
     Ok(())
 }
 
-fn task(spec: &TaskSpec) -> Result<(), Rejection> {
+fn validate_task(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some(r) = &spec.resources {
         let limits = r.limits.as_ref().map(|l| (l.nano_cpus, l.memory));
         let reservations = r.reservations.as_ref().map(|l| (l.nano_cpus, l.memory));
         for (cpus, memory) in limits.into_iter().chain(reservations) {
-            resources(cpus, memory)?;
+            validate_resources(cpus, memory)?;
         }
     }
     if let Some(policy) = &spec.restart {
-        restart(policy)?;
+        validate_restart(policy)?;
     }
     if let Some(p) = &spec.placement {
-        placement(p)?;
+        validate_placement(p)?;
     }
     secret_config::check_targets(&spec.container)
 }
 
-fn resources(nano_cpus: i64, memory: i64) -> Result<(), Rejection> {
+fn validate_resources(nano_cpus: i64, memory: i64) -> Result<(), Rejection> {
     if nano_cpus != 0 && nano_cpus < MIN_NANO_CPUS {
         let cpus = format_go_float(nano_cpus as f64 / 1e9);
         return Err(invalid(format!(
@@ -141,7 +141,7 @@ fn format_go_float(number: f64) -> String {
     number.to_string()
 }
 
-fn restart(policy: &RestartPolicy) -> Result<(), Rejection> {
+fn validate_restart(policy: &RestartPolicy) -> Result<(), Rejection> {
     if policy.delay.is_some_and(|d| d < 0) {
         return Err(invalid("TaskSpec: restart-delay cannot be negative"));
     }
@@ -151,7 +151,7 @@ fn restart(policy: &RestartPolicy) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn placement(placement: &Placement) -> Result<(), Rejection> {
+fn validate_placement(placement: &Placement) -> Result<(), Rejection> {
     if placement.preferences.len() > MAX_PREFERENCES {
         return Err(invalid(format!(
             "a service can have at most {MAX_PREFERENCES} placement preferences"
@@ -178,9 +178,9 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
         )
     });
     let servers = spec.task.container.dns.iter().flat_map(|dns| &dns.nameservers);
-    let wrong = servers.filter(|server| server.parse::<IpAddr>().is_err());
+    let not_addresses = servers.filter(|server| server.parse::<IpAddr>().is_err());
     let servers =
-        wrong.map(|server| format!("name server {server:?} has no effect: it is not an IP address"));
+        not_addresses.map(|server| format!("name server {server:?} has no effect: it is not an IP address"));
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))
@@ -192,7 +192,7 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
 
 /// Checks update or rollback settings, like swarmkit manager/controlapi/service.go `validateUpdate`. The
 /// errors say "update" even for rollback settings.
-fn update(config: &UpdateConfig) -> Result<(), Rejection> {
+fn validate_update(config: &UpdateConfig) -> Result<(), Rejection> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));
     }
@@ -207,7 +207,7 @@ fn update(config: &UpdateConfig) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
+fn validate_endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
     let mut published = BTreeSet::new();
     for port in &spec.ports {
         let ingress = port.publish_mode() == PublishMode::Ingress;
@@ -256,10 +256,10 @@ mod tests {
     #[test]
     fn names() {
         for good in ["web", "a", "my-app_1", "a--b", "9"] {
-            assert_eq!(name(good), Ok(()), "{good}");
+            assert_eq!(validate_name(good), Ok(()), "{good}");
         }
         for bad in ["", "-a", "a-", "a.b", "ä", &"a".repeat(64)] {
-            assert!(name(bad).is_err(), "{bad}");
+            assert!(validate_name(bad).is_err(), "{bad}");
         }
     }
 }

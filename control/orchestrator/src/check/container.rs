@@ -15,7 +15,7 @@ use crate::errors::invalid;
 const MIN_HEALTH_DURATION: Nanos = 1_000_000;
 
 /// Checks a container spec whose templates are already expanded.
-pub fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
+pub fn validate_spec(spec: &ContainerSpec) -> Result<(), Rejection> {
     if spec.image.is_empty() {
         return Err(invalid("ContainerSpec: image reference must be provided"));
     }
@@ -32,13 +32,13 @@ pub fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
         }
     }
     match &spec.healthcheck {
-        Some(config) => health(config),
+        Some(config) => validate_health_check(config),
         None => Ok(()),
     }
 }
 
 /// Checks the health check settings, like swarmkit manager/controlapi/service.go `validateHealthCheck`.
-fn health(config: &HealthConfig) -> Result<(), Rejection> {
+fn validate_health_check(config: &HealthConfig) -> Result<(), Rejection> {
     let times = [
         ("Interval", config.interval),
         ("Timeout", config.timeout),
@@ -80,9 +80,9 @@ mod tests {
             ],
             ..ContainerSpec::default()
         };
-        assert_eq!(check(&spec), Ok(()));
+        assert_eq!(validate_spec(&spec), Ok(()));
         spec.mounts.push(mount(MountKind::Volume, "data", "/tmp"));
-        let refused = check(&spec).unwrap_err();
+        let refused = validate_spec(&spec).unwrap_err();
         assert_eq!(refused.message, "ContainerSpec: duplicate mount point: /tmp");
     }
 }

@@ -1,4 +1,4 @@
-//! Identifies a local image by the digest of its configuration.
+//! Computes the digest that identifies a local image, which is an image that is in no registry.
 //!
 //! The image id is not suitable: it differs between Docker's two image stores, and BuildKit changes it with
 //! every build. The digest covers the platform, the digests of the layers, and the settings that containers

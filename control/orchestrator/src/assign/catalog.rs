@@ -27,6 +27,7 @@ pub struct Catalog {
     revision: u64,
     /// The last revision that changed something for all nodes.
     mod_revision: u64,
+    /// See [`Catalog::set_released`].
     released: BTreeSet<TaskId>,
     /// The Raft index at which each task was withdrawn from DNS and load balancing, by task id.
     withdrawn: BTreeMap<TaskId, u64>,
@@ -268,7 +269,8 @@ impl Catalog {
         };
         let assignment = assign::network_assignment(new, network);
         let mut entry = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
-        (entry.id, entry.is_encrypted) = (id.clone(), assignment.encrypted);
+        entry.id = id.clone();
+        entry.is_encrypted = assignment.encrypted;
         entry.network = EncodedAssignment::new(assignment);
         self.networks.insert(id.clone(), Arc::new(entry));
         dirty.networks.insert(id.clone());
@@ -285,7 +287,7 @@ impl Catalog {
             .services
             .get(id)
             .into_iter()
-            .flat_map(|one| assign::service_assignments(new, one))
+            .flat_map(|service| assign::service_assignments(new, service))
             .collect();
         let versions = old.services.get(id).into_iter().chain(new.services.get(id));
         for requested in versions.flat_map(|service| networks_of(&service.spec)) {
@@ -341,12 +343,11 @@ impl Catalog {
             }
         }
         if !is_similar {
-            for (task, step) in task
-                .map(|task| (task, 1))
-                .into_iter()
-                .chain(before.map(|task| (task, -1)))
-            {
-                self.count_task(task, step, dirty);
+            if let Some(task) = task {
+                self.count_task(task, 1, dirty);
+            }
+            if let Some(before) = before {
+                self.count_task(before, -1, dirty);
             }
         }
         match task.filter(|task| assign::is_withdrawn(task)) {
@@ -444,15 +445,15 @@ fn set_host(
     networks: &mut Records<NetworkAssignments, NetworkId>,
     id: &NetworkId,
     node_id: &NodeId,
-    hosts: bool,
+    is_host: bool,
     dirty: &mut BTreeSet<NetworkId>,
 ) {
     if networks
         .get(id)
-        .is_some_and(|network| network.hosts.contains_key(node_id) != hosts)
+        .is_some_and(|network| network.hosts.contains_key(node_id) != is_host)
         && let Some(network) = networks.get_mut(id).map(Arc::make_mut)
     {
-        set(&mut network.hosts, node_id, hosts.then_some(()));
+        set(&mut network.hosts, node_id, is_host.then_some(()));
         dirty.extend(network.is_encrypted.then(|| id.clone()));
     }
 }

@@ -11,7 +11,7 @@ use crate::secret_config::revisions;
 use crate::state::{ClusterState, has_ended};
 
 /// Imports a service. It passes the same checks as a new service, and gets new virtual IPs.
-pub fn service(state: &mut ClusterState, at: ApplyContext, c: &ImportService) -> ApplyResult {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &ImportService) -> ApplyResult {
     let old = &c.service;
     // Keep the published ports that the old swarm chose, even if the spec does not specify them.
     let mut spec = old.spec.clone();

@@ -1,8 +1,9 @@
 //! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics,
 //! on which port, and who may read the metrics. `agent/monitoring/src/metrics/` produces the metrics.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
+use ipnet::{Ipv4Net, Ipv6Net};
 use skep_model::*;
 
 use crate::network::allow_list;
@@ -16,7 +17,7 @@ pub const ALLOW_LABEL: &str = "skep.metrics.allow";
 /// already have it open in their firewalls. Skep uses only UDP port 7946, so the TCP port is free.
 pub const DEFAULT_PORT: u16 = 7946;
 /// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
-pub const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
+const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
 /// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody
 /// gets access by mistake.
@@ -32,7 +33,7 @@ pub fn settings(swarm: &Labels) -> Option<MetricsAssignment> {
 /// Parses `ADDR:PORT` or `PORT`.
 ///
 /// # Errors
-/// The address is invalid. The message tells the user why.
+/// The address is invalid. The message says why.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
@@ -55,18 +56,12 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 /// Parses the list of networks that may read the metrics.
 ///
 /// # Errors
-/// The list is invalid. The message tells the user why.
+/// The list is invalid. The message says why.
 pub fn parse_allowed(text: &str) -> Result<Vec<Address>, String> {
-    let networks = allow_list::parse(text)?;
+    let mut networks = allow_list::parse(text)?;
     if networks.is_empty() {
-        let everybody = [
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED),
-        ];
-        let all = everybody
-            .into_iter()
-            .filter_map(|ip| ipnet::IpNet::new(ip, 0).ok());
-        return Ok(all.map(Address::from).collect());
+        // An empty allow list means all clients. The default networks are `0.0.0.0/0` and `::/0`.
+        networks = vec![Ipv4Net::default().into(), Ipv6Net::default().into()];
     }
     Ok(networks.into_iter().map(Address::from).collect())
 }
@@ -83,6 +78,8 @@ pub fn service_publishing(state: &ClusterState, port: u16) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     fn labels(pairs: &[(&str, &str)]) -> Labels {

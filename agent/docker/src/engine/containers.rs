@@ -1,0 +1,216 @@
+//! Lists, inspects, creates, starts, stops and removes containers, and connects them to networks.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use bollard::models::{
+    ContainerInspectResponse, ContainerSummary, NetworkConnectRequest, NetworkDisconnectRequest,
+};
+use bollard::query_parameters::{
+    CreateContainerOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
+    StopContainerOptionsBuilder,
+};
+use skep_host::error_format::chain;
+use skep_model::NetworkAttachment;
+
+use super::create::{self, CreateParams, label};
+use super::{
+    Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
+    with_timeout,
+};
+use crate::core::container::Container;
+
+impl Engine {
+    /// Returns the ids of all containers, including stopped ones. `label` (`key` or `key=value`) is an
+    /// optional filter.
+    pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
+        let list = self.list(true, label.map(|label| ("label", label))).await?;
+        Ok(list.into_iter().filter_map(|c| c.id).collect())
+    }
+
+    /// Names of the running containers that belong to no task.
+    pub async fn running_standalone_containers(&self) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, None).await?;
+        let is_task = |container: &ContainerSummary| {
+            let labels = container.labels.as_ref();
+            labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
+        };
+        let plain = list.into_iter().filter(|container| !is_task(container));
+        let names = plain.filter_map(|container| container.names?.pop());
+        Ok(names
+            .map(|name| name.trim_start_matches('/').to_string())
+            .collect())
+    }
+
+    /// Ids of the containers that run on a network.
+    pub async fn containers_on_network(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, Some(("network", network_id))).await?;
+        Ok(list.into_iter().filter_map(|c| c.id).collect())
+    }
+
+    /// Names of the running containers that have mounted one of these paths of the host.
+    pub async fn containers_that_mount(&self, paths: &[&str]) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, None).await?;
+        let has_mounted = |container: &ContainerSummary| {
+            let mut mounts = container.mounts.iter().flatten();
+            mounts.any(|mount| {
+                mount
+                    .source
+                    .as_deref()
+                    .is_some_and(|source| paths.contains(&source))
+            })
+        };
+        let found = list.into_iter().filter(has_mounted);
+        let names = found.filter_map(|container| container.names?.into_iter().next());
+        Ok(names
+            .map(|name| name.trim_start_matches('/').to_string())
+            .collect())
+    }
+
+    pub(super) async fn list(
+        &self,
+        include_stopped: bool,
+        filter: Option<(&str, &str)>,
+    ) -> Result<Vec<ContainerSummary>, EngineError> {
+        let docker = self.client("list", "containers")?;
+        let mut options = ListContainersOptionsBuilder::default().all(include_stopped);
+        if let Some((key, value)) = filter {
+            options = options.filters(&HashMap::from([(key, vec![value])]));
+        }
+        let call = docker.list_containers(Some(options.build()));
+        with_timeout("list", "containers", READ_TIMEOUT, call).await
+    }
+
+    pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
+        let docker = self.client("inspect", id)?;
+        with_timeout("inspect", id, READ_TIMEOUT, docker.inspect_container(id, None)).await
+    }
+
+    /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries
+    /// have no process id.
+    pub async fn list_task_containers(&self) -> Result<Vec<Container>, EngineError> {
+        let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
+        Ok(rows
+            .into_iter()
+            .filter_map(container_state::from_summary)
+            .collect())
+    }
+
+    /// Returns the container if it exists and belongs to a task.
+    pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
+        Ok(if_exists(self.inspect(id).await)?.and_then(container_state::from_inspect))
+    }
+
+    /// Path of a container's network namespace; None while it has none.
+    pub async fn sandbox(&self, id: &str) -> Result<Option<String>, EngineError> {
+        let response = self.inspect(id).await?;
+        let key = response
+            .network_settings
+            .and_then(|settings| settings.sandbox_key);
+        Ok(key.filter(|key| !key.is_empty()))
+    }
+
+    /// The container's host name.
+    ///
+    /// # Errors
+    /// Fails if the container cannot be inspected.
+    pub async fn hostname(&self, id: &str) -> Result<String, EngineError> {
+        let config = self.inspect(id).await?.config;
+        Ok(config.and_then(|config| config.hostname).unwrap_or_default())
+    }
+
+    /// Creates a task's container on all its networks. Returns its id.
+    ///
+    /// # Errors
+    /// Fails if an Engine call fails. If the container cannot join a network, it is removed again.
+    pub async fn create(&self, params: CreateParams) -> Result<String, EngineError> {
+        let docker = self.client("create", &params.name)?;
+        let options = CreateContainerOptionsBuilder::default()
+            .name(&params.name)
+            .build();
+        let call = docker.create_container(Some(options), params.body);
+        let id = with_timeout("create", &params.name, WRITE_TIMEOUT, call)
+            .await?
+            .id;
+        for (network, mut request) in params.connect {
+            request.container = id.clone();
+            let joined = with_timeout(
+                "connect to a network",
+                &params.name,
+                WRITE_TIMEOUT,
+                docker.connect_network(&network, request),
+            );
+            if let Err(error) = joined.await {
+                if let Err(second) = self.remove(&id).await {
+                    tracing::warn!(container = %id, error = %chain(&second), "remove a partially created container");
+                }
+                return Err(error);
+            }
+        }
+        Ok(id)
+    }
+
+    /// Connects a running container to the `desired` networks, by Engine id, and disconnects it from all
+    /// others.
+    ///
+    /// # Errors
+    /// Returns the first error, after trying all networks.
+    pub async fn connect(
+        &self,
+        id: &str,
+        desired: &[(String, &NetworkAttachment)],
+    ) -> Result<(), EngineError> {
+        let docker = self.client("inspect", id)?;
+        let response = self.inspect(id).await?;
+        let networks = response.network_settings.and_then(|settings| settings.networks);
+        let networks = networks.unwrap_or_default().into_values();
+        let present: BTreeSet<String> = networks.filter_map(|network| network.network_id).collect();
+        let mut result = Ok(());
+        for network in present
+            .iter()
+            .filter(|id| !desired.iter().any(|(other, _)| other == *id))
+        {
+            let request = NetworkDisconnectRequest {
+                container: id.to_string(),
+                force: None,
+            };
+            let left = docker.disconnect_network(network, request);
+            result = result.and(with_timeout("disconnect from a network", id, WRITE_TIMEOUT, left).await);
+        }
+        for (network, attachment) in desired.iter().filter(|(id, _)| !present.contains(id)) {
+            let request = NetworkConnectRequest {
+                container: id.to_string(),
+                endpoint_config: Some(create::fixed_address_endpoint(attachment)),
+            };
+            let joined = docker.connect_network(network, request);
+            result = result.and(with_timeout("connect to a network", id, WRITE_TIMEOUT, joined).await);
+        }
+        result
+    }
+
+    pub async fn start(&self, id: &str) -> Result<(), EngineError> {
+        let docker = self.client("start", id)?;
+        with_timeout("start", id, WRITE_TIMEOUT, docker.start_container(id, None)).await
+    }
+
+    /// Sends the stop signal, then kills after `grace`. Succeeds if the container is already stopped or gone.
+    pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
+        let docker = self.client("stop", id)?;
+        let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
+        let options = StopContainerOptionsBuilder::default().t(seconds).build();
+        let call = docker.stop_container(id, Some(options));
+        ignore_not_found(with_timeout("stop", id, grace + WRITE_TIMEOUT, call).await)
+    }
+
+    /// Removes a container with its anonymous volumes, killing it if it runs. Succeeds if the container is
+    /// already gone.
+    pub async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        let docker = self.client("remove", id)?;
+        let options = RemoveContainerOptionsBuilder::default()
+            .force(true)
+            .v(true)
+            .build();
+        let call = docker.remove_container(id, Some(options));
+        ignore_not_found(with_timeout("remove", id, WRITE_TIMEOUT, call).await)
+    }
+}

@@ -1,0 +1,154 @@
+//! Queries the Docker Engine's settings, and the services of its built-in Swarm mode. Reads the Engine's
+//! platform, CPUs, memory, labels, plugins and generic resources for the node's report.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
+
+use bollard::models::{GenericResourcesInner, LocalNodeState, PluginsInfo};
+use bollard::query_parameters::{ListServicesOptions, ListVolumesOptionsBuilder};
+use skep_model::{GenericResource, NodeDescription, Platform};
+
+use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, with_timeout};
+use crate::core::userns_remap::UsernsRemap;
+
+/// The parts of `/info` that the agent uses.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EngineInfo {
+    pub swarm_active: bool,
+    /// Containers keep running while the Engine restarts.
+    pub live_restore: bool,
+    pub storage_driver: String,
+    /// The directory in which the Engine stores images and containers.
+    pub data_root: PathBuf,
+    /// The kernel can limit the memory of containers.
+    pub limits_memory: bool,
+    pub description: NodeDescription,
+}
+
+impl Engine {
+    pub async fn info(&self) -> Result<EngineInfo, EngineError> {
+        let docker = self.client("query", "the Docker Engine")?;
+        let info = with_timeout("query", "the Docker Engine", READ_TIMEOUT, docker.info()).await?;
+        let state = info.swarm.as_ref().and_then(|s| s.local_node_state);
+        let inactive = matches!(
+            state,
+            None | Some(LocalNodeState::EMPTY | LocalNodeState::INACTIVE)
+        );
+        let data_root = PathBuf::from(info.docker_root_dir.unwrap_or_default());
+        let security = info.security_options.unwrap_or_default();
+        self.remap
+            .send_replace(UsernsRemap::from_engine_info(&security, &data_root));
+        let labels = info.labels.unwrap_or_default();
+        let plugins = plugins(info.plugins.unwrap_or_default());
+        let description = NodeDescription {
+            hostname: info.name.unwrap_or_default(),
+            platform: Some(Platform {
+                architecture: info.architecture.unwrap_or_default(),
+                os: info.os_type.unwrap_or_default(),
+            }),
+            nano_cpus: info.ncpu.unwrap_or(0) * 1_000_000_000,
+            memory: info.mem_total.unwrap_or(0),
+            engine_version: info.server_version.unwrap_or_default(),
+            engine_labels: labels
+                .iter()
+                .filter_map(|label| label.split_once('='))
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
+            plugins,
+            generic: info
+                .generic_resources
+                .unwrap_or_default()
+                .into_iter()
+                .filter_map(generic_resource)
+                .collect(),
+            ..NodeDescription::default()
+        };
+        Ok(EngineInfo {
+            swarm_active: !inactive,
+            live_restore: info.live_restore_enabled.unwrap_or(false),
+            storage_driver: info.driver.unwrap_or_default(),
+            data_root,
+            limits_memory: info.memory_limit.unwrap_or(true),
+            description,
+        })
+    }
+
+    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads a plugin
+    /// on first use, so this function lists the volumes, which uses every plugin.
+    ///
+    /// The Engine discovers network drivers at the same time, including Skep's. A stale plugin file then does
+    /// not delay later list calls.
+    pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
+        let docker = self.client("find drivers of", "the Docker Engine")?;
+        let none = HashMap::from([("name", vec!["no volume has this name"])]);
+        let options = ListVolumesOptionsBuilder::default().filters(&none).build();
+        let call = docker.list_volumes(Some(options));
+        with_timeout("find drivers of", "the Docker Engine", WRITE_TIMEOUT, call).await?;
+        Ok(())
+    }
+
+    /// Returns the name and id of each service in the Engine's built-in Swarm mode. Works only on a Swarm
+    /// manager.
+    pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
+        let docker = self.client("list", "services")?;
+        let call = docker.list_services(None::<ListServicesOptions>);
+        let services = with_timeout("list", "services", READ_TIMEOUT, call)
+            .await?
+            .into_iter();
+        Ok(services
+            .filter_map(|service| Some((service.spec?.name?, service.id?)))
+            .collect())
+    }
+}
+
+/// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go
+/// `Describe`). Always adds the `overlay` driver, because the Engine knows it only as `skep`, and lists it
+/// only after a network has used it.
+fn plugins(info: PluginsInfo) -> Vec<String> {
+    let kinds = [
+        ("Authorization", info.authorization),
+        ("Log", info.log),
+        ("Network", info.network),
+        ("Volume", info.volume),
+    ];
+    let reported = kinds.into_iter().flat_map(|(kind, names)| {
+        let names = names.unwrap_or_default().into_iter();
+        names.map(move |name| format!("{kind}/{name}"))
+    });
+    let skep_driver = format!("Network/{DRIVER}");
+    let reported = reported.filter(|name| *name != skep_driver);
+    let all: BTreeSet<String> = reported.chain(["Network/overlay".to_string()]).collect();
+    all.into_iter().collect()
+}
+
+/// Converts a generic resource that the Engine reports. Returns `None` if the resource is neither discrete
+/// nor named.
+fn generic_resource(reported: GenericResourcesInner) -> Option<GenericResource> {
+    match (reported.discrete_resource_spec, reported.named_resource_spec) {
+        (Some(discrete), _) => Some(GenericResource {
+            kind: discrete.kind?,
+            name: None,
+            amount: discrete.value?,
+        }),
+        (None, Some(named)) => Some(GenericResource {
+            kind: named.kind?,
+            name: Some(named.value?),
+            amount: 0,
+        }),
+        (None, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skep_driver_is_reported_as_overlay() {
+        let info = PluginsInfo {
+            network: Some(["bridge", DRIVER].map(String::from).to_vec()),
+            ..PluginsInfo::default()
+        };
+        assert_eq!(plugins(info), ["Network/bridge", "Network/overlay"]);
+    }
+}

@@ -1,0 +1,85 @@
+//! Gets a task's image from a registry or from another node, or builds it if it is built in. Decides when to
+//! pull an image again, and when a failed pull rejects the task ("No such image").
+
+use skep_docker::engine::{EngineError, builtin_images, image};
+use skep_host::error_format::chain;
+use skep_model::{NodeId, TaskAssignment};
+use skep_volume::FetchImage;
+
+use super::{Outcome, Worker, reject_or_retry, rejected};
+
+impl Worker {
+    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled
+    /// if the task is no longer desired.
+    pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
+        let spec = &task.spec.container;
+        let present = self
+            .engine
+            .has_image(spec.engine_image())
+            .await
+            .map_err(reject_or_retry)?;
+        if present && (spec.local_image.is_some() || image::is_pinned(&spec.image)) {
+            return Ok(());
+        }
+        if let Some(local) = &spec.local_image {
+            return tokio::select! {
+                fetched = self.images.fetch(&spec.image, local) => fetched.map_err(rejected),
+                () = self.wait_until_cancelled(&task.id) => Err(Outcome::Inspect(task.name(&self.node_id()))),
+            };
+        }
+        if builtin_images::is_builtin(&spec.image) {
+            return self.ensure_builtin_image(&spec.image).await;
+        }
+        let auth = spec.registry_auth.as_deref();
+        let pulled = tokio::select! {
+            pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
+            () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
+        };
+        let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
+            Err(EngineError::Refused { message, .. }) if !present => message.clone(),
+            Err(EngineError::Timeout { seconds, .. }) if !present => {
+                format!("the pull made no progress for {seconds} s")
+            }
+            _ => return Ok(()),
+        };
+        let name = image::with_tag(&spec.image);
+        Err(rejected(format!("No such image: {name} ({reason})")))
+    }
+
+    fn node_id(&self) -> NodeId {
+        self.channels.desired.borrow().node_id.clone()
+    }
+
+    /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag
+    /// the first image, which would then never be removed.
+    async fn ensure_builtin_image(&self, name: &str) -> Result<(), Outcome> {
+        let mut may_exist = self.may_have_builtin_images.lock().await;
+        *may_exist = true;
+        if self.engine.has_image(name).await.map_err(reject_or_retry)? {
+            return Ok(());
+        }
+        self.engine
+            .create_builtin_image(name)
+            .await
+            .map_err(reject_or_retry)
+    }
+
+    /// Removes the built-in images once their last container is gone.
+    pub(super) async fn remove_builtin_images(&self) {
+        let mut may_exist = self.may_have_builtin_images.lock().await;
+        if !*may_exist {
+            return;
+        }
+        let desired = self.channels.desired.borrow().clone();
+        let is_needed = |name: &str| {
+            let mut tasks = desired.assignments.tasks.values();
+            tasks.any(|task| task.spec.container.image == name && !task.should_stop())
+        };
+        match self.engine.remove_builtin_images(is_needed).await {
+            Ok(are_gone) => *may_exist = !are_gone,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "remove the images of skep test and the gateway")
+            }
+        }
+    }
+}

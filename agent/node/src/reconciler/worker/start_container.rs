@@ -1,0 +1,192 @@
+//! Starts a task's container once its allow list and its volumes are ready, and waits until the task listens
+//! on its ports. Decides which start errors fail the task. Also turns off connection tracking in the
+//! container.
+
+use std::time::Duration;
+
+use skep_docker::engine::EngineError;
+use skep_host::error_format::chain;
+use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
+use skep_network::io::nft;
+use skep_orchestrator::network::dynamic_ports::is_dynamic;
+use skep_volume::identity::prepare::blocking_restore;
+
+use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network};
+use crate::core::plan::LISTEN_DEADLINE_MS;
+use crate::io::sockets;
+use crate::reconciler::etc_files::{self, HostsError};
+
+/// Docker's error if another container on the node already has the IP address (moby
+/// daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the
+/// Engine may still be tearing down its network. (The error for a port in use is lower case:
+/// `address already in use`.)
+pub const ADDRESS_IN_USE: &str = "Address already in use";
+
+/// How often a container's sockets are polled.
+const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Worker {
+    pub(super) async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
+        if tokio::time::timeout(DATA_PLANE_TIMEOUT, self.await_allow_list(task_id))
+            .await
+            .is_err()
+        {
+            let reason = "the allow list of the task's host ports is not in force yet".into();
+            return Outcome::Retry { reason };
+        }
+        // Check the volumes again before the start. A new volume did not exist before the container was
+        // created, and an existing one may have changed since.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
+        }
+        let permit = self.limiter.acquire_for_start().await;
+        let restore = blocking_restore(&self.channels.desired.borrow().assignments, task_id);
+        if let Some(reason) = restore {
+            return Outcome::Retry { reason };
+        }
+        let call = match self.track_call() {
+            Ok(call) => call,
+            Err(outcome) => return outcome,
+        };
+        if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
+            return outcome;
+        }
+        let started = self.engine.start(&container_id).await;
+        drop((permit, call));
+        match started {
+            Ok(()) => {
+                self.disable_conntrack(task_id, &container_id).await;
+                Outcome::Inspect(container_id)
+            }
+            // The Engine also responds with 404 if one of the container's networks is gone.
+            Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
+                Outcome::Inspect(container_id)
+            }
+            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_IN_USE) => {
+                Outcome::Retry { reason: message }
+            }
+            Err(EngineError::Refused { message, .. }) => Outcome::Ended {
+                state: TaskState::Failed,
+                message: "starting",
+                err: format!("starting container failed: {message}"),
+            },
+            Err(error) => retry(&error),
+        }
+    }
+
+    /// Waits until the data plane enforces the task's allow list. For dynamically chosen ports, the port
+    /// numbers must first come back from the managers in the assignments.
+    async fn await_allow_list(&self, task_id: &TaskId) {
+        let has_list = self
+            .channels
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(|task| !task.allowed.is_empty());
+        if !has_list {
+            return;
+        }
+        let has_numbers = |task: &TaskAssignment| !task.ports.iter().any(is_dynamic);
+        let mut desired = self.channels.desired.clone();
+        let enforced = async {
+            let known = desired.wait_for(|desired| desired.task(task_id).is_none_or(has_numbers));
+            let index = known.await.ok()?.index;
+            self.network()?
+                .applied()
+                .wait_for(|&at| at >= index)
+                .await
+                .ok()
+                .map(drop)
+        };
+        self.channels.shutdown.run_until_cancelled(enforced).await;
+    }
+
+    async fn finish_etc_files(&self, task_id: &TaskId, container_id: &str) -> Result<(), Outcome> {
+        let desired = self.channels.desired.borrow().clone();
+        let Some(task) = desired.task(task_id).filter(|_| self.channels.has_data_plane) else {
+            return Ok(());
+        };
+        let dir = self.files.directory(task_id);
+        if let Some(network) = self.network() {
+            etc_files::use_loopback_when_ready(&network, &dir, task);
+        }
+        let filled =
+            etc_files::fill_hosts(&self.engine, &dir, task, &desired.assignments, container_id).await;
+        filled.map_err(|error| match error {
+            HostsError::Engine(error) if error.status() == Some(404) => {
+                Outcome::Inspect(container_id.to_string())
+            }
+            HostsError::Engine(error) => retry(&error),
+            error => rejected(chain(&error)),
+        })
+    }
+
+    async fn is_gone(&self, container_id: &str) -> bool {
+        matches!(self.engine.container(container_id).await, Ok(None))
+    }
+
+    /// Disables connection tracking in the task's container. A failure only costs performance.
+    async fn disable_conntrack(&self, task_id: &TaskId, container_id: &str) {
+        if !self
+            .channels
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(can_skip_conntrack)
+        {
+            return;
+        }
+        let failed = match self.engine.sandbox(container_id).await {
+            Ok(Some(sandbox)) => nft::disable_conntrack(&sandbox)
+                .await
+                .err()
+                .map(|error| chain(&error)),
+            // The container has already exited.
+            Ok(None) => None,
+            Err(error) => Some(chain(&error)),
+        };
+        if let Some(error) = failed {
+            tracing::info!(task = %task_id, error, "cannot turn off connection tracking");
+        }
+    }
+
+    pub(super) async fn await_listening(&self, task_id: &TaskId, pid: i64) -> Outcome {
+        let task = self.channels.desired.borrow().task(task_id).cloned();
+        let published = task.iter().flat_map(|t| &t.ports);
+        let ports: Vec<u16> = published
+            .filter(|p| p.protocol() == Protocol::Tcp)
+            .filter_map(|p| u16::try_from(p.target_port).ok())
+            .collect();
+        let is_on_host_network = task.as_ref().is_some_and(uses_host_network);
+        let listens = async {
+            if is_on_host_network {
+                return std::future::pending().await;
+            }
+            let mut tick = tokio::time::interval(LISTEN_POLL_INTERVAL);
+            loop {
+                tick.tick().await;
+                // If the process is gone, there is nothing to wait for.
+                let Ok(sockets) = sockets::read_for_process(pid).await else {
+                    return;
+                };
+                let all = ports.iter().all(|p| sockets.listening.contains(p));
+                if all && !sockets.listening.is_empty() {
+                    return;
+                }
+            }
+        };
+        let deadline = Duration::from_millis(LISTEN_DEADLINE_MS);
+        tokio::select! {
+            () = listens => {}
+            () = tokio::time::sleep(deadline) => tracing::info!(task = %task_id, "does not listen yet"),
+            () = self.wait_until_cancelled(task_id) => {}
+        }
+        Outcome::Listening
+    }
+}
+
+/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to
+/// have its own firewall.
+fn can_skip_conntrack(task: &TaskAssignment) -> bool {
+    !task.networks.is_empty() && !task.has_node_local_network() && !task.spec.container.has_net_admin()
+}

@@ -1,0 +1,60 @@
+//! Types for `skep gateway ls`, `test` and `on`. They are the part of a gateway's feed
+//! (`ingress/gateway/src/feed.rs`) that the managers know.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Labels, ServiceId, TaskId};
+
+/// The response to `GET /skep/gateway`. `S` is a service spec in the format of Docker's API.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GatewayInfo<S> {
+    pub is_on: bool,
+    /// The spec that the gateway's service had when it was switched off.
+    pub saved_spec: Option<S>,
+    /// The labels of the gateway's service.
+    pub settings: Labels,
+    /// The host names that appear in `settings`.
+    pub hosts: BTreeMap<String, HostInfo>,
+    pub services: Vec<ExposedServiceInfo>,
+}
+
+/// A service with labels for the gateway.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExposedServiceInfo {
+    pub id: ServiceId,
+    pub name: String,
+    /// Empty if the service belongs to no stack.
+    pub stack: String,
+    pub labels: Labels,
+    /// The host names that appear in `labels`.
+    pub hosts: BTreeMap<String, HostInfo>,
+    /// The middleware names in `labels` that must not resolve to another stack.
+    pub bound_middlewares: Vec<String>,
+    /// The load balancer names in `labels` that must not resolve to another stack.
+    pub bound_load_balancers: Vec<String>,
+    /// The tasks that accept new requests.
+    pub tasks: Vec<BackendInfo>,
+    /// Why the gateway cannot reach the service. Empty if the service is reachable.
+    pub error: String,
+}
+
+/// What a host name in a label resolves to.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostInfo {
+    /// The names of the services or containers that the host name refers to.
+    pub display_names: String,
+    /// Why the name cannot be used. Empty if the name is usable.
+    pub error: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackendInfo {
+    pub task_id: TaskId,
+    pub address: IpAddr,
+}

@@ -1,0 +1,172 @@
+//! The objects in the events of `GET /skep/watch`, which the dashboard's JavaScript reads. An event maps each
+//! kind of object to the changed objects by id. Times are in Unix milliseconds.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::finding::Severity;
+use crate::{ClusterId, Labels, NetworkId, NodeId, ServiceId};
+
+/// The fixed fields of the event `all`, which starts a stream.
+#[derive(Debug, Serialize)]
+pub struct SnapshotHeader {
+    pub at: i64,
+    /// The name of the node that serves the stream.
+    #[serde(rename = "self")]
+    pub local_node: String,
+    pub can_change: bool,
+}
+
+/// The fixed fields of the event `change`.
+#[derive(Debug, Serialize)]
+pub struct ChangeHeader {
+    pub at: i64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Swarm {
+    pub id: ClusterId,
+    /// `healthy`, `degraded` or `down`.
+    pub health: &'static str,
+    pub findings: Vec<Finding>,
+    pub managers: usize,
+    pub leader: Option<NodeId>,
+    pub version: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    pub level: Severity,
+    pub text: String,
+    pub remedy: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Node {
+    pub name: String,
+    pub address: String,
+    pub role: &'static str,
+    pub is_leader: bool,
+    pub state: &'static str,
+    pub availability: &'static str,
+    /// The node's problems.
+    pub message: String,
+    /// The version of the Docker Engine.
+    pub engine: String,
+    pub cpus: i64,
+    pub memory: i64,
+    pub labels: Labels,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Service {
+    pub name: String,
+    pub stack: String,
+    pub image: String,
+    pub mode: &'static str,
+    /// The desired number of tasks.
+    pub wanted: u64,
+    pub running: u64,
+    pub created_at: i64,
+    pub updated_at: i64,
+    pub update: Option<UpdateProgress>,
+    pub ports: Vec<Port>,
+    pub networks: Vec<NetworkId>,
+    /// The host names that the gateway routes to the service.
+    pub hosts: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct UpdateProgress {
+    pub state: String,
+    pub message: String,
+    pub started_at: Option<i64>,
+    /// The number of slots that run the current spec.
+    pub done: usize,
+    /// The number of desired slots.
+    pub all: usize,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Port {
+    pub published: u32,
+    pub target: u32,
+    pub protocol: &'static str,
+    pub mode: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Task {
+    pub name: String,
+    pub service: ServiceId,
+    pub node: NodeId,
+    pub state: &'static str,
+    /// The desired state.
+    pub wanted: &'static str,
+    pub since: i64,
+    /// The task's error.
+    pub message: String,
+    pub image: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Network {
+    pub name: String,
+    pub driver: String,
+    pub subnets: Vec<String>,
+    pub is_encrypted: bool,
+    pub is_internal: bool,
+    pub is_attachable: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub struct FloatingIp {
+    pub holder: Option<NodeId>,
+    /// The nodes that may hold the address.
+    pub owners: Vec<NodeId>,
+}
+
+/// A node in the event `load`. Sizes are in bytes, and rates in bytes per second.
+#[derive(Debug, Serialize)]
+pub struct NodeLoad {
+    /// The number of CPUs in use.
+    pub cpu: f64,
+    pub cpus: u32,
+    /// The memory in use.
+    pub memory: u64,
+    pub memory_all: u64,
+    pub received: u64,
+    pub sent: u64,
+    /// The disks by directory.
+    pub disks: BTreeMap<String, DiskUsage>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct DiskUsage {
+    pub used: u64,
+    pub all: u64,
+}
+
+/// A task in the event `load`.
+#[derive(Debug, Serialize)]
+pub struct TaskLoad {
+    /// The number of CPUs in use.
+    pub cpu: Option<f64>,
+    pub memory: Option<u64>,
+    /// The memory limit.
+    pub limit: Option<u64>,
+}
+
+/// The traffic from one service to another, in the event `traffic`.
+#[derive(Debug, Serialize)]
+pub struct TrafficEdge {
+    pub from: String,
+    pub to: String,
+    /// Bytes per second.
+    pub bytes: u64,
+    /// Dropped packets per second.
+    pub dropped: u64,
+    /// The reason for the most recent drops.
+    pub reason: String,
+}

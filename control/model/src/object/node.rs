@@ -1,0 +1,189 @@
+//! The record of a node, and the node's description of itself.
+
+use prost::{Enumeration, Message};
+
+use super::Meta;
+use crate::address::Address;
+use crate::cloud_provider::ProviderReport;
+use crate::id::{JoinTokenId, NodeId};
+use crate::json::{Labels, StringEnum};
+use crate::spec::{GenericResource, NodeSpec, Platform, Role};
+use crate::time::Timestamp;
+
+#[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::wire")]
+pub struct Node {
+    /// The node's id, which is also the CN of its certificate.
+    #[prost(message, required, tag = "1")]
+    pub id: NodeId,
+    #[prost(message, required, tag = "2")]
+    pub meta: Meta,
+    #[prost(message, required, tag = "3")]
+    pub spec: NodeSpec,
+    #[prost(uint32, tag = "4")]
+    pub index: u32,
+    /// The node's Raft id, or 0 for a worker.
+    #[prost(uint64, tag = "5")]
+    pub raft_id: u64,
+    /// `host:port` for Raft and node RPC. Empty for a worker.
+    #[prost(string, tag = "6")]
+    pub manager_address: String,
+    /// The address at which other nodes and clients reach the node; never 0.0.0.0.
+    #[prost(string, tag = "7")]
+    pub address: String,
+    /// The node's address on the underlay network, to which other nodes send overlay traffic.
+    #[prost(string, tag = "8")]
+    pub data_path_address: String,
+    #[prost(message, optional, tag = "9")]
+    pub description: Option<NodeDescription>,
+    #[prost(enumeration = "NodeState", tag = "10")]
+    pub state: i32,
+    #[prost(string, tag = "11")]
+    pub message: String,
+    /// When the node was marked down. `None` while the node is not down.
+    #[prost(int64, optional, tag = "12")]
+    pub down_since: Option<Timestamp>,
+    /// The SHA-256 of the trusted root certificates (in PEM form) that the node last received.
+    #[prost(bytes = "vec", tag = "13")]
+    pub trust_digest: Vec<u8>,
+    /// The SHA-256 of the root certificate (in PEM form) that signed the node's certificate.
+    #[prost(bytes = "vec", tag = "14")]
+    pub issuer_digest: Vec<u8>,
+    /// The highest feature level that the node's version of Skep supports.
+    #[prost(uint32, tag = "15")]
+    pub max_level: u32,
+    /// The Raft index of the last change that a user requested.
+    #[prost(uint64, tag = "16")]
+    pub user_version: u64,
+    /// SHA-256 of the public key in the node's latest certificate.
+    #[prost(bytes = "vec", tag = "17")]
+    pub key: Vec<u8>,
+    /// SHA-256 of the public key in the node's previous certificate. The node still uses the previous
+    /// certificate if it never received the latest one.
+    #[prost(bytes = "vec", tag = "18")]
+    pub previous_key: Vec<u8>,
+    /// Whether the node has announced that it is leaving the swarm permanently.
+    #[prost(bool, tag = "19")]
+    pub has_left: bool,
+    /// How far the node's clock is ahead of most other clocks, in seconds. Negative if the clock is behind, 0
+    /// if it is about right.
+    #[prost(int64, tag = "20")]
+    pub clock_ahead_s: i64,
+    /// Whether the node has ever had a session with a leader. A node that never opens a session is removed
+    /// after a while.
+    #[prost(bool, tag = "21")]
+    pub had_session: bool,
+    /// The id of the [`crate::JoinToken`] that the node joined with. Empty for the worker or manager token.
+    #[prost(message, required, tag = "22")]
+    pub join_token: JoinTokenId,
+    /// Whether overlay networking fails between this node and most of the nodes that it probes.
+    #[prost(bool, tag = "23")]
+    pub is_isolated: bool,
+    /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and
+    /// opened a session.
+    #[prost(enumeration = "Role", optional, tag = "24")]
+    pub imported_role: Option<i32>,
+    /// When a user last changed the node's availability to `drain`, if ever.
+    #[prost(int64, optional, tag = "33")]
+    pub drained_at: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum NodeState {
+    Unknown = 0,
+    Down = 1,
+    Ready = 2,
+    Disconnected = 3,
+}
+
+impl StringEnum for NodeState {
+    const NAME: &'static str = "node state";
+    const VARIANTS: &'static [(Self, &'static str)] = &[
+        (Self::Unknown, "unknown"),
+        (Self::Down, "down"),
+        (Self::Ready, "ready"),
+        (Self::Disconnected, "disconnected"),
+    ];
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeDescription {
+    #[prost(string, tag = "1")]
+    pub hostname: String,
+    #[prost(message, optional, tag = "2")]
+    pub platform: Option<Platform>,
+    #[prost(int64, tag = "3")]
+    pub nano_cpus: i64,
+    /// The node's memory in bytes.
+    #[prost(int64, tag = "4")]
+    pub memory: i64,
+    #[prost(string, tag = "5")]
+    pub engine_version: String,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub engine_labels: Labels,
+    /// The Engine's plugins as `Type/Name` pairs, such as `Network/bridge`.
+    #[prost(string, repeated, tag = "7")]
+    pub plugins: Vec<String>,
+    /// Whether this node receives packets that were sent with another node's source address. Published ports
+    /// need that for direct server return (mode `dsr`).
+    #[prost(enumeration = "Dsr", tag = "8")]
+    pub dsr: i32,
+    /// A user-facing description of the `dsr` test's result. Empty until there is a result.
+    #[prost(string, tag = "9")]
+    pub dsr_text: String,
+    /// The generic resources in the Engine's configuration.
+    #[prost(message, repeated, tag = "10")]
+    pub generic: Vec<GenericResource>,
+    /// The largest IP packet, in bytes, that the node can receive through a tunnel without fragmentation. 0
+    /// if unknown.
+    #[prost(uint32, tag = "11")]
+    pub mtu: u32,
+    /// The public keys with which other nodes encrypt packets for this node.
+    #[prost(message, repeated, tag = "12")]
+    pub tunnel_keys: Vec<TunnelKey>,
+    /// The networks that the node reaches without the swarm, in CIDR notation. Automatically chosen subnets
+    /// avoid these networks.
+    #[prost(string, repeated, tag = "13")]
+    pub local_networks: Vec<String>,
+    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook for
+    /// the provider.
+    #[prost(message, optional, tag = "14")]
+    pub provider: Option<ProviderReport>,
+    /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty
+    /// otherwise.
+    #[prost(string, tag = "15")]
+    pub local_address: String,
+    /// The addresses of the node's uplinks, without its data path address and floating IPs. Managers use the
+    /// first [`Self::MAX_OTHER_ADDRESSES`].
+    #[prost(message, repeated, tag = "16")]
+    pub other_addresses: Vec<Address>,
+}
+
+impl NodeDescription {
+    /// The limit keeps the addresses of 1,000 nodes within one eBPF map.
+    pub const MAX_OTHER_ADDRESSES: usize = 32;
+}
+
+/// A node's public WireGuard key. A node has two keys during a key rotation.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct TunnelKey {
+    /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the
+    /// slot.
+    #[prost(uint32, tag = "1")]
+    pub slot: u32,
+    /// The 32-byte public key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub public_key: Vec<u8>,
+}
+
+/// Whether direct server return (DSR) works for a node, tested with probes that have another node's source
+/// address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Dsr {
+    Unknown = 0,
+    Works = 1,
+    /// The network drops packets that are sent with another node's source address.
+    Dropped = 2,
+}
