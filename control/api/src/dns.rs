@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::daemon::{ApiError, page_not_found};
 use crate::io::engine::read_from_node;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
-use crate::swarm::set_labels;
+use crate::swarm::update_labels;
 use crate::{Api, remote_containers};
 
 /// The endpoint where a node reports the state of its DNS ports.
@@ -62,7 +62,7 @@ fn row((node, status): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer 
 async fn add(api: &Api, body: Incoming) -> ApiResult {
     let AddZone { name } = read_skep_json(body).await?;
     let (_, state) = api.fresh_state().await?;
-    let label = add_zone(&zones(&state), &name).map_err(bad_request)?;
+    add_zone(&zones(&state), &name).map_err(bad_request)?;
     if let Some(text) = port_conflict_for_zone(&state) {
         return Err(api_error(StatusCode::CONFLICT, text));
     }
@@ -82,7 +82,10 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
         );
         return Err(api_error(StatusCode::CONFLICT, text));
     }
-    set_labels(api, vec![(LABEL, Some(label))]).await?;
+    // The zones may have changed while the nodes were queried.
+    let (manager, state) = api.fresh_state().await?;
+    let label = add_zone(&zones(&state), &name).map_err(bad_request)?;
+    update_labels(&manager, &state, vec![(LABEL, Some(label))]).await?;
     ok(&ZoneAdded {
         zone: parse(&name).unwrap_or_default(),
         unchecked_nodes: unreachable,
@@ -91,9 +94,9 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
 
 /// `DELETE /skep/dns/zones/NAME`
 async fn remove(api: &Api, name: &str) -> ApiResult {
-    let (_, state) = api.fresh_state().await?;
+    let (manager, state) = api.fresh_state().await?;
     let label = remove_zone(&zones(&state), name).map_err(|error| api_error(StatusCode::NOT_FOUND, error))?;
-    set_labels(api, vec![(LABEL, label)]).await?;
+    update_labels(&manager, &state, vec![(LABEL, label)]).await?;
     ok(&ZoneRemoved {
         zone: parse(name).unwrap_or_default(),
     })

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_manager::{Authority, AuthorityError, ControlError, UnlockKey, token};
+use skep_manager::{Authority, AuthorityError, ControlError, Manager, UnlockKey, token};
 use skep_model::api::net::{Encryption, SetEncryption};
 use skep_model::{
     Availability, Change, Cluster, ClusterSpec, Code, RestoreInfo, RootRotation, StringEnum, Timestamp,
@@ -15,6 +15,7 @@ use skep_model::{
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::network::{connectivity, encryption};
 use skep_orchestrator::restore_warning::restore_warning;
+use skep_orchestrator::state::ClusterState;
 
 use crate::core::dto::cluster::ClusterInfo;
 use crate::core::query::Query;
@@ -24,7 +25,7 @@ use crate::events::now;
 use crate::nodes::is_manager;
 use crate::response::{
     ApiResult, LOCKED_MESSAGE, api_error, bad_request, bool_value, decode, empty, not_implemented, ok,
-    read_json, require_manager, rpc_error, unavailable, version_index,
+    read_json, read_skep_json, require_manager, rpc_error, unavailable, version_index,
 };
 use crate::{Api, labels};
 
@@ -281,7 +282,7 @@ pub async fn encryption(api: &Api) -> ApiResult {
 /// `POST /skep/swarm/encrypt`: changes the swarm's encryption setting. It is stored as a swarm label, which
 /// the docker CLI cannot set. Responds like `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> ApiResult {
-    let body: SetEncryption = read_json(body).await?;
+    let body: SetEncryption = read_skep_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
     let allow_public = body.allow_public.then(|| "on".to_string());
     let labels = vec![
@@ -297,9 +298,20 @@ pub async fn set_label(api: &Api, label: &str, value: Option<String>) -> Result<
     set_labels(api, vec![(label, value)]).await
 }
 
-/// Sets or removes several labels of the swarm in one change.
+/// Sets or removes several labels of the swarm in one change. For values that depend on the current labels,
+/// use [`update_labels`].
 pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Result<(), ApiError> {
     let (manager, state) = api.fresh_state().await?;
+    update_labels(&manager, &state, labels).await
+}
+
+/// Sets or removes labels whose values were computed from `state`. Fails if the swarm's record has changed
+/// since then, so that no concurrent update is lost.
+pub async fn update_labels(
+    manager: &Manager,
+    state: &ClusterState,
+    labels: Vec<(&str, Option<String>)>,
+) -> Result<(), ApiError> {
     let cluster = state
         .cluster
         .as_ref()

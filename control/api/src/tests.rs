@@ -3,6 +3,7 @@
 
 mod cli;
 mod clients;
+mod dns_zones;
 mod engine_proxy;
 mod engine_stub;
 mod errors;
@@ -15,6 +16,7 @@ mod remote_access;
 mod secrets_configs;
 mod shutdown;
 mod swarm_stub;
+mod volumes;
 
 use std::sync::Arc;
 

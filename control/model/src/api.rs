@@ -98,6 +98,21 @@ mod tests {
     }
 
     #[test]
+    fn requests_reject_unknown_fields() {
+        fn assert_strict<T: serde::de::DeserializeOwned>(mut wire: Value) {
+            assert!(serde_json::from_value::<T>(wire.clone()).is_ok(), "{wire}");
+            wire["unknown"] = json!(true);
+            assert!(serde_json::from_value::<T>(wire).is_err());
+        }
+        assert_strict::<moves::MoveRequest>(json!({"volume": "data"}));
+        assert_strict::<net::SetEncryption>(json!({"always": true}));
+        assert_strict::<stack::StackCheck<Value>>(json!({"networks": [], "removed": [], "services": []}));
+        assert_strict::<crate::restore::AddressOptions>(json!({}));
+        assert_strict::<crate::restore::ReconnectRequest>(json!({"manager": "one", "addresses": {}}));
+        assert_strict::<crate::restore::RestoreRequest>(json!({"key": "key", "addresses": {}}));
+    }
+
+    #[test]
     fn only_a_lone_error_field_is_a_failure() {
         let decode = |wire| {
             serde_json::from_value::<Fallible<net::Drops>>(wire)

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`. A field is empty if its option is
 /// not given.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct AddressOptions {
     pub listen: String,
     pub advertise: String,
@@ -14,6 +14,7 @@ pub struct AddressOptions {
 
 /// The body of `POST /skep/restore`, without the backup. Must never be logged.
 #[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct RestoreRequest {
     pub key: String,
     pub addresses: AddressOptions,
@@ -21,6 +22,7 @@ pub struct RestoreRequest {
 
 /// The body of `POST /skep/reconnect`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ReconnectRequest {
     /// A manager's current address: a host, with or without a port.
     pub manager: String,

@@ -39,7 +39,7 @@ pub enum VolumeCommand {
     /// automatically
     Rm {
         volume: String,
-        /// Name or id of the node; needed if several have a volume of this name
+        /// Name or id of the node; needed if several have a volume of this name, or if a node is unreachable
         #[arg(long)]
         node: Option<String>,
     },

@@ -18,6 +18,7 @@ use skep_model::*;
 use skep_orchestrator::check;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::failure_tracker::FailureTracker;
+use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 use tokio::net::TcpStream;
@@ -333,6 +334,8 @@ pub struct DaemonStub {
     membership: Mutex<Membership>,
     /// The attach and detach calls, in order.
     pub calls: Mutex<Vec<String>>,
+    /// A change that is committed while the node reports its DNS status.
+    pub change_during_dns_status: Mutex<Option<Change>>,
 }
 
 impl DaemonStub {
@@ -341,6 +344,7 @@ impl DaemonStub {
             swarm: Arc::clone(swarm),
             membership: Mutex::new(Membership::Inactive),
             calls: Mutex::new(Vec::new()),
+            change_during_dns_status: Mutex::new(None),
         })
     }
 
@@ -555,6 +559,12 @@ impl NodeDaemon for DaemonStub {
             status: 501,
             message: format!("this node does not forward port {port}"),
         })
+    }
+
+    async fn dns_status(&self) -> Option<ZoneServerStatus> {
+        let change = self.change_during_dns_status.lock().take()?;
+        self.swarm.commit(change);
+        None
     }
 
     async fn handle_get(&self, _path: &str) -> Option<serde_json::Value> {

@@ -39,6 +39,9 @@ pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, ui
     }
 }
 
+/// The nodes' responses, and the names of the nodes that did not respond.
+type Responses<'a> = (Vec<(&'a Node, Value)>, Vec<String>);
+
 pub(crate) struct NodeClient<'a> {
     pub api: &'a Api,
     pub state: &'a Arc<ClusterState>,
@@ -105,7 +108,7 @@ impl<'a> NodeClient<'a> {
 
     /// Returns Docker's description of the volume from each node that has it.
     async fn inspect(&self, name: &str) -> ApiResult {
-        let found = self.locations(name).await?;
+        let (found, _) = self.locations(name).await?;
         let volumes = found.into_iter().map(|(node, mut volume)| {
             volume["Node"] = json!(node_name(node));
             volume
@@ -114,7 +117,7 @@ impl<'a> NodeClient<'a> {
     }
 
     /// Removes the volume from the node that the query parameter `node` names. Without that parameter,
-    /// removes it from the only node that has it.
+    /// removes it from the only node that has it ([`Self::only_location`]).
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
         let records = || skep_orchestrator::volume_data::local_volumes::named(self.state, name);
         let retained = failover::retained_data(self.state)
@@ -135,17 +138,7 @@ impl<'a> NodeClient<'a> {
             ));
         }
         let node = match query.get("node") {
-            "" => match self.locations(name).await?.as_slice() {
-                [(node, _)] => *node,
-                several => {
-                    let names = several.iter().map(|(node, _)| node_name(node));
-                    let names = names.collect::<Vec<_>>().join(", ");
-                    let text = format!(
-                        "{name} is on several nodes, each with data of its own: choose one of {names} with --node"
-                    );
-                    return Err(api_error(StatusCode::CONFLICT, text));
-                }
-            },
+            "" => self.only_location(name, retained).await?,
             reference => name_lookup::node(self.state, reference)?,
         };
         let mut moves = self.state.volume_moves.values();
@@ -187,8 +180,27 @@ impl<'a> NodeClient<'a> {
         Ok(())
     }
 
-    /// The nodes that have a volume of this name.
-    pub async fn locations(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
+    /// Returns the only node that has the volume. Fails if an unreachable node may have one of this name too.
+    /// `retained` is the node that kept the volume after a failover. Such a volume is on no other node.
+    async fn only_location(&self, name: &str, retained: Option<&NodeId>) -> Result<&'a Node, ApiError> {
+        let (found, unreachable) = self.locations(name).await?;
+        let names: Vec<&str> = found.iter().map(|(node, _)| node_name(node)).collect();
+        let names = names.join(", ");
+        let text = match found.as_slice() {
+            [(node, _)] if unreachable.is_empty() || retained == Some(&node.id) => return Ok(*node),
+            [_] => format!(
+                "{name} is on {names}, and may be on other nodes too (no response from {}): to remove it from {names}, add --node {names}",
+                unreachable.join(", ")
+            ),
+            _ => format!(
+                "{name} is on several nodes, each with data of its own: choose one of {names} with --node"
+            ),
+        };
+        Err(api_error(StatusCode::CONFLICT, text))
+    }
+
+    /// Returns the nodes that have a volume of this name, and the names of the nodes that did not respond.
+    pub async fn locations(&self, name: &str) -> Result<Responses<'a>, ApiError> {
         let (responses, unreachable) = self.get_from_all(&volume_path(name)?).await;
         if responses.is_empty() {
             let mut text = format!("no node has a volume {name}");
@@ -197,17 +209,21 @@ impl<'a> NodeClient<'a> {
             }
             return Err(api_error(StatusCode::NOT_FOUND, text));
         }
-        Ok(responses)
+        Ok((responses, unreachable))
     }
 
     /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the
-    /// nodes that did not respond.
-    pub async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
+    /// nodes that did not respond. A response counts only if it is a JSON object.
+    pub async fn get_from_all(&self, path: &str) -> Responses<'a> {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
         let requests = members.map(|node| async move {
             let response = match node.state() {
-                NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
+                NodeState::Ready => {
+                    // `request` gives the local Engine minutes, which only a removal needs.
+                    let response = timeout(REQUEST_TIMEOUT, self.request(node, Method::GET, path)).await;
+                    response.ok().and_then(Result::ok)
+                }
                 _ => None,
             };
             (node, response)
@@ -222,9 +238,10 @@ impl<'a> NodeClient<'a> {
         let mut unreachable = Vec::new();
         for (node, response) in responses {
             match response {
-                Some((StatusCode::OK, body)) => {
-                    found.push((node, serde_json::from_slice(&body).unwrap_or_default()));
-                }
+                Some((StatusCode::OK, body)) => match serde_json::from_slice(&body) {
+                    Ok(members) => found.push((node, Value::Object(members))),
+                    Err(_) => unreachable.push(node_name(node).to_string()),
+                },
                 Some((StatusCode::NOT_FOUND, _)) => {}
                 _ => unreachable.push(node_name(node).to_string()),
             }

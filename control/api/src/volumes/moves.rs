@@ -133,12 +133,10 @@ async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&
                 let text = format!("no task uses {volume} and names it in the label skep.volume.folders");
                 return Err(api_error(StatusCode::NOT_FOUND, text));
             }
-            None => client
-                .locations(volume)
-                .await?
-                .into_iter()
-                .map(|(node, _)| node)
-                .collect(),
+            None => {
+                let (found, _) = client.locations(volume).await?;
+                found.into_iter().map(|(node, _)| node).collect()
+            }
         };
     }
     match nodes.as_slice() {

@@ -6,6 +6,7 @@ use crate::{MoveId, NodeId};
 
 /// The body of `POST /skep/moves/proposal`. Without `volume`, it selects all volumes of the node `from`.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct MoveRequest {
     pub volume: Option<String>,
     pub from: Option<String>,

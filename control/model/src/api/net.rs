@@ -75,6 +75,7 @@ pub struct RekeyResponse {
 
 /// The body of `POST /skep/swarm/encrypt`.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SetEncryption {
     pub always: bool,
     #[serde(default)]

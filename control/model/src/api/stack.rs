@@ -7,6 +7,7 @@ use crate::{Labels, ServiceId, ServiceSpec};
 /// The body of `POST /skep/stack/check`: the changes of a deployment, in their order. The response is the
 /// list of errors. `N` is the body of a request that creates a network.
 #[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub struct StackCheck<N> {
     pub networks: Vec<N>,
     /// The services to remove.
