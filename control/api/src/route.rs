@@ -42,7 +42,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         request,
     };
     let method = call.request.method().clone();
-    if !is_served_during_startup(&segments) {
+    if !is_served_during_startup(&method, &segments) {
         api.daemon.wait_started().await;
     }
     if let Some(Caller::Manager(tunnel)) = call.request.extensions().get().cloned() {
@@ -195,19 +195,23 @@ const SWARM_ENDPOINTS: &[&str] = &[
     "ingress",
     "measures",
     "moves",
+    "networks",
+    "policy",
     "secrets",
     "services",
     "stack",
     "swarm",
     "ui",
+    "upgrade",
     "volumes",
     "watch",
 ];
 
 /// Whether the request can be served before the node has started: it does not depend on the swarm, or only
 /// reports its status.
-fn is_served_during_startup(segments: &[&str]) -> bool {
+fn is_served_during_startup(method: &Method, segments: &[&str]) -> bool {
     match segments {
+        ["skep", "metrics"] => *method == Method::GET,
         ["skep", endpoint, ..] => !SWARM_ENDPOINTS.contains(endpoint),
         ["skep"] | [] => true,
         [first, ..] => matches!(*first, "_ping" | "version"),
@@ -275,5 +279,29 @@ async fn route_swarm(
             secrets_configs::handle(api, SecretOrConfigKind::Config, method, rest, call, query).await
         }
         _ => Err(page_not_found()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_that_need_the_manager_wait_for_the_start() {
+        for (method, path, is_served) in [
+            (Method::GET, "skep/policy", false),
+            (Method::POST, "skep/networks/app/isolation", false),
+            (Method::GET, "skep/upgrade", false),
+            (Method::POST, "skep/metrics", false),
+            (Method::GET, "skep/metrics", true),
+            (Method::GET, "skep/status", true),
+        ] {
+            let segments: Vec<&str> = path.split('/').collect();
+            assert_eq!(
+                is_served_during_startup(&method, &segments),
+                is_served,
+                "{method} {path}"
+            );
+        }
     }
 }
