@@ -17,7 +17,7 @@ use skep_common::chain;
 use skep_manager::Manager;
 use skep_model::Timestamp;
 use skep_orchestrator::state::ClusterState;
-use tokio::sync::mpsc;
+use tokio::sync::{broadcast, mpsc};
 
 use crate::Api;
 use crate::core::event::{Event, changes};
@@ -129,7 +129,9 @@ pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiR
     }
     let (mut parts, body) = response.into_parts();
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(merge(Arc::clone(api), body, filters, span, sender));
+    // Subscribe before responding, so that the client gets every event that follows the response.
+    let subscription = api.events.subscribe(span);
+    tokio::spawn(merge(Arc::clone(api), body, subscription, filters, span, sender));
 
     parts.headers.remove(CONTENT_LENGTH);
     parts.headers.remove(hyper::header::TRANSFER_ENCODING);
@@ -143,11 +145,11 @@ pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiR
 async fn merge(
     api: Arc<Api>,
     mut engine: Incoming,
+    (history, mut swarm): (Vec<Event>, broadcast::Receiver<Event>),
     filters: Filters,
     span: TimeRange,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
 ) {
-    let (history, mut swarm) = api.events.subscribe(span);
     let mut buffer = Vec::new();
     for event in history.iter().filter(|event| event.matches(&filters)) {
         if sender.send(Ok(encode_line(event))).await.is_err() {
