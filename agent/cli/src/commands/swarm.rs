@@ -90,10 +90,14 @@ async fn encrypt(which: Option<EncryptionMode>, allow_public: bool) -> anyhow::R
 /// # Errors
 /// No key is in use, or other nodes do not adopt the new one.
 pub async fn rekey() -> anyhow::Result<()> {
-    skep_client::post_empty::<RekeyResponse>("/skep/net/rekey").await?;
-    say_error!(
-        "new keys were generated; the old ones are removed when every node uses the new ones, in about ten seconds"
-    );
+    let response: RekeyResponse = skep_client::post_empty("/skep/net/rekey").await?;
+    if response.begun {
+        say_error!(
+            "new keys were generated; the old ones are removed when every node uses the new ones, in about ten seconds"
+        );
+    } else {
+        say_error!("a key rotation is already in progress; waiting until it ends");
+    }
     let replaced = async {
         while skep_client::get::<Tunnel>("/skep/net/tunnel").await?.keys.len() > 1 {
             tokio::time::sleep(POLL_INTERVAL).await;
