@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
+use serde_json::Value;
 use skep_client::output::Output;
 use skep_model::api::metrics::{MetricsConfig, MetricsStatus, SetMetrics};
+use skep_orchestrator::metrics_settings::{ALLOW_LABEL, DEFAULT_PORT, LISTEN_LABEL};
 
 const PATH: &str = "/skep/metrics";
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +24,7 @@ pub struct Options {
 
 #[derive(Debug, Subcommand)]
 pub enum MetricsCommand {
-    /// Serve metrics on every node
+    /// Serve metrics on every node. Omitted options keep their current values
     On {
         /// Port, or address and port, on every node. It must be free there [default: 0.0.0.0:7946]
         #[arg(long, value_name = "[ADDR:]PORT")]
@@ -42,19 +44,34 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     match options.command {
         None => {}
         Some(MetricsCommand::On { listen, allow }) => {
-            let listen =
-                listen.unwrap_or_else(|| skep_orchestrator::metrics_settings::DEFAULT_PORT.to_string());
-            configure(Some(listen), allow).await?;
+            let swarm: Value = skep_client::get("/swarm").await?;
+            configure(merge_settings(&swarm["Spec"]["Labels"], listen, allow)).await?;
         }
-        Some(MetricsCommand::Off) => configure(None, None).await?,
+        Some(MetricsCommand::Off) => {
+            configure(SetMetrics {
+                listen: None,
+                allow: None,
+            })
+            .await?
+        }
     }
     let status: Option<MetricsStatus> = skep_client::get(PATH).await?;
     options.output.output.print(status.as_ref(), format_status)
 }
 
+/// Fills in omitted options from the swarm's labels, because the request replaces both settings.
+fn merge_settings(labels: &Value, listen: Option<String>, allow: Option<String>) -> SetMetrics {
+    let current = |label: &str| labels[label].as_str().map(String::from);
+    let listen = listen.or_else(|| current(LISTEN_LABEL));
+    SetMetrics {
+        listen: Some(listen.unwrap_or_else(|| DEFAULT_PORT.to_string())),
+        allow: allow.or_else(|| current(ALLOW_LABEL)),
+    }
+}
+
 /// Changes the setting, and waits until this node has applied it.
-async fn configure(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
-    let desired: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
+async fn configure(settings: SetMetrics) -> anyhow::Result<()> {
+    let desired: MetricsConfig = skep_client::post(PATH, &settings).await?;
     let applied = async {
         loop {
             let current: Option<MetricsStatus> = skep_client::get(PATH).await?;
@@ -108,6 +125,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn omitted_options_keep_their_values() {
+        let labels = json!({"skep.metrics.listen": "127.0.0.1:9100", "skep.metrics.allow": "10.1.0.0/16"});
+        let settings = merge_settings(&labels, None, Some("all".into()));
+        assert_eq!(settings.listen.as_deref(), Some("127.0.0.1:9100"));
+        assert_eq!(settings.allow.as_deref(), Some("all"));
+
+        let settings = merge_settings(&labels, Some("9200".into()), None);
+        assert_eq!(settings.listen.as_deref(), Some("9200"));
+        assert_eq!(settings.allow.as_deref(), Some("10.1.0.0/16"));
+
+        let settings = merge_settings(&json!({}), None, None);
+        assert_eq!(settings.listen.as_deref(), Some("7946"));
+        assert_eq!(settings.allow, None);
+    }
 
     #[test]
     fn status_shows_metrics_endpoints() {
