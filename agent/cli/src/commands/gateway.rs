@@ -9,6 +9,7 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use skep_client::docker_api::{Node, Task};
 use skep_client::json::text;
 use skep_client::output::Output;
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
@@ -16,6 +17,7 @@ use skep_gateway::feed::Labels;
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
+use skep_model::{Availability, NodeId};
 use skep_orchestrator::gateway::{IMAGE, NAME, STRICT_LABEL};
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +25,7 @@ use certificate::CertificateCommand;
 use dns_challenge::DnsChallengeCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, TestOptions};
-use service::{fetch_tasks, find_service, update};
+use service::{fetch_tasks, find_service, mark_up_to_date, update};
 
 mod certificate;
 mod dns_challenge;
@@ -43,7 +45,7 @@ const HTTPS_PORT: u16 = 8443;
 const DRAIN_TIMEOUT: &str = "10m";
 /// The gateway's user and group, which nothing else uses.
 const USER: &str = "65532:65532";
-/// How long `on` waits for the gateways to run.
+/// How long `on` waits for the next gateway to run. An update replaces one gateway at a time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -289,14 +291,31 @@ fn apply_options(mut spec: Value, options: &OnOptions, settings: &BTreeMap<Strin
     spec
 }
 
-/// Waits until a gateway runs on every node that should have one.
+/// Counts the gateways that run with the current spec. An update skips paused nodes, so any spec counts
+/// there.
+fn count_running(tasks: &[Task], paused: &BTreeSet<NodeId>) -> usize {
+    let running = tasks.iter().filter(|task| task.status.state == "running");
+    running
+        .filter(|task| task.is_up_to_date || paused.contains(&task.node_id))
+        .count()
+}
+
+/// Waits until a gateway with the current spec runs on every node that should have one.
 async fn wait_until_running() -> anyhow::Result<()> {
-    let start = Instant::now();
+    let mut nodes: Vec<Node> = skep_client::get("/nodes").await?;
+    nodes.retain(|node| node.spec.availability() == Availability::Pause);
+    let paused: BTreeSet<NodeId> = nodes.into_iter().map(|node| node.id).collect();
+    let mut progressed_at = Instant::now();
+    let mut max_running = 0;
     let mut printed = BTreeSet::new();
     loop {
-        let tasks = fetch_tasks().await?;
-        let running = tasks.iter().filter(|task| task.status.state == "running");
-        let running = running.count();
+        let mut tasks = fetch_tasks().await?;
+        mark_up_to_date(&mut tasks).await?;
+        let running = count_running(&tasks, &paused);
+        if running > max_running {
+            max_running = running;
+            progressed_at = Instant::now();
+        }
         let errors = tasks.iter().map(|task| task.status.err.clone());
         let errors = errors.filter(|error| !error.is_empty());
         let progress = (running > 0).then(|| format!("{running} of {} gateways run", tasks.len()));
@@ -308,9 +327,9 @@ async fn wait_until_running() -> anyhow::Result<()> {
         if running > 0 && running == tasks.len() {
             return Ok(());
         }
-        if start.elapsed() > START_TIMEOUT {
+        if progressed_at.elapsed() > START_TIMEOUT {
             let seconds = START_TIMEOUT.as_secs();
-            bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' shows details");
+            bail!("no further gateway started in {seconds} s: 'docker service ps {NAME}' shows details");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -330,6 +349,7 @@ mod tests {
     use skep_client::json::list;
 
     use super::*;
+    use crate::commands::from_json;
 
     fn options() -> OnOptions {
         OnOptions {
@@ -377,6 +397,23 @@ mod tests {
             second["TaskTemplate"]["Placement"]["Constraints"],
             json!(["node.labels.edge==yes"])
         );
+    }
+
+    #[test]
+    fn outdated_gateways_count_only_on_paused_nodes() {
+        let mut tasks: Vec<Task> = from_json(json!([
+            {"NodeID": "a", "Status": {"State": "running"}},
+            {"NodeID": "b", "Status": {"State": "running"}},
+            {"NodeID": "b", "Status": {"State": "starting"}},
+        ]));
+        tasks[2].is_up_to_date = true;
+        assert_eq!(count_running(&tasks, &BTreeSet::new()), 0);
+
+        let paused = BTreeSet::from([tasks[0].node_id.clone()]);
+        assert_eq!(count_running(&tasks, &paused), 1);
+
+        tasks[2].status.state = "running".to_string();
+        assert_eq!(count_running(&tasks, &paused), 2);
     }
 
     #[test]

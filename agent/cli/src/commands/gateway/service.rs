@@ -1,10 +1,11 @@
 //! Finds and updates the gateway's service, whose labels hold the gateway's settings. Also lists its tasks.
 
 use serde::de::IgnoredAny;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_client::docker_api::Task;
+use skep_client::escape;
 use skep_client::json::text;
-use skep_orchestrator::gateway::IMAGE;
+use skep_orchestrator::gateway::{IMAGE, NAME};
 
 /// The API path that lists the gateway's tasks whose desired state is running.
 const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
@@ -19,6 +20,17 @@ pub async fn find_service() -> anyhow::Result<Option<Value>> {
 /// The gateway's tasks that should be running.
 pub async fn fetch_tasks() -> anyhow::Result<Vec<Task>> {
     skep_client::get(TASKS_PATH).await
+}
+
+/// Sets [`Task::is_up_to_date`] on the gateway's tasks.
+pub async fn mark_up_to_date(tasks: &mut [Task]) -> anyhow::Result<()> {
+    let filters = json!({"service": [NAME], "desired-state": ["running"], "_up-to-date": ["true"]});
+    let path = format!("/tasks?filters={}", escape(&filters.to_string()));
+    let current: Vec<Task> = skep_client::get(&path).await?;
+    for task in tasks {
+        task.is_up_to_date = current.iter().any(|other| other.id == task.id);
+    }
+    Ok(())
 }
 
 /// # Errors
