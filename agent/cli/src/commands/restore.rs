@@ -2,13 +2,13 @@
 //! next steps. The agent does the work in `agent/node/src/daemon/restore.rs` and
 //! `agent/node/src/daemon/reconnect.rs`.
 
-use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use skep_client::prompt::prompt_hidden;
 use skep_client::restore::{AddressArgs, send};
 use skep_client::{decode, post_long_running};
-use skep_host::{say, say_error};
+use skep_host::say;
 use skep_model::restore::ReconnectRequest;
 use skep_orchestrator::backup::{self, Backup, BackupKey};
 use skep_orchestrator::feature_level;
@@ -71,13 +71,9 @@ fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         return BackupKey::parse(&text).with_context(|| path.display().to_string());
     }
-    if stdin().is_terminal() {
-        say_error!("Enter the backup key (SKEPKEY-1-...):");
-    }
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("read the backup key")?;
+    let line = prompt_hidden("Enter the backup key (SKEPKEY-1-...):")?;
     ensure!(
-        !line.trim().is_empty(),
+        !line.is_empty(),
         "the backup key is needed: enter it, or use --key-file"
     );
     Ok(BackupKey::parse(&line)?)
