@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task, demultiplex_log};
@@ -21,10 +22,10 @@ use skep_docker::engine::builtin_images;
 use skep_host::{say, say_error};
 use skep_model::{Availability, NodeId};
 use skep_orchestrator::network::ingress_ipv6;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport};
+use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport, SourceAddress};
 use self::report::{ClientAddress, PortResult, Results, format_results};
 
 /// How long to wait for the results of all containers.
@@ -35,6 +36,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the removal of the test's services and networks may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The max number of open connections to published ports. A process may usually open 1024 files.
+const MAX_CONNECTIONS: usize = 512;
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
@@ -71,17 +74,16 @@ async fn network(egress: Option<String>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     // Remove the leftovers of an earlier test that was killed.
     clean_up().await?;
-    let results = tokio::select! {
-        results = run_checks(egress) => results,
-        _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
-    };
+    let results = interruptible(run_checks(egress), &mut interrupt, &mut terminate).await;
     say_error!("removing the test's containers and networks");
     let removed = clean_up().await;
     let mut results = results?;
     if !results.failures().is_empty() {
         say_error!("waiting for the hosts to diagnose the failures");
-        results.problems = node_problems().await?;
+        match interruptible(node_problems(), &mut interrupt, &mut terminate).await {
+            Ok(problems) => results.problems = problems,
+            Err(error) => results.diagnosis_error = Some(format!("{error:#}")),
+        }
     }
     say!("{}", format_results(&results));
     removed?;
@@ -89,6 +91,19 @@ async fn network(egress: Option<String>) -> anyhow::Result<()> {
         0 => Ok(()),
         1 => bail!("one thing does not work"),
         count => bail!("{count} things do not work"),
+    }
+}
+
+/// Runs `work` until it ends or one of the signals arrives.
+async fn interruptible<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+    interrupt: &mut Signal,
+    terminate: &mut Signal,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        result = work => result,
+        _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
     }
 }
 
@@ -150,9 +165,8 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         sleep(POLL_INTERVAL).await;
     }
     read_tasks(&mut results, &nodes).await?;
-    results.entries =
-        join_all(entries.map(|(node, address)| check_published_port(node, address, local_ip, nodes.len())))
-            .await;
+    let checks = entries.map(|(node, address)| check_published_port(node, address, local_ip, nodes.len()));
+    results.entries = stream::iter(checks).buffered(MAX_CONNECTIONS).collect().await;
     Ok(results)
 }
 
@@ -197,7 +211,7 @@ async fn check_published_port(
     local_ip: IpAddr,
     count: usize,
 ) -> PortResult {
-    let results = join_all((0..2 * count).map(|_| peer::probe(address))).await;
+    let results = probe_in_batches(count, || peer::probe(address)).await;
     let verdicts = results
         .iter()
         .flatten()
@@ -210,6 +224,22 @@ async fn check_published_port(
         client,
         errors: errors.collect(),
     }
+}
+
+/// Calls `probe` twice for each of `count` nodes. All nodes' ports are checked at once, so a batch gets one
+/// node's share of [`MAX_CONNECTIONS`]. Stops after a batch with a failure, because each failure takes
+/// seconds.
+async fn probe_in_batches<F: Future<Output = Result<SourceAddress, String>>>(
+    count: usize,
+    probe: impl Fn() -> F,
+) -> Vec<Result<SourceAddress, String>> {
+    let total = 2 * count;
+    let mut results = Vec::<Result<SourceAddress, String>>::new();
+    while results.len() < total && results.iter().all(Result::is_ok) {
+        let size = (MAX_CONNECTIONS / count).clamp(1, total - results.len());
+        results.extend(join_all((0..size).map(|_| probe())).await);
+    }
+    results
 }
 
 fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
@@ -316,5 +346,34 @@ async fn clean_up() -> anyhow::Result<()> {
             bail!("this is left of the test: {}", remaining.join("; "));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn probes_stay_within_the_connection_limit() {
+        const NODES: usize = 30;
+        let ip = IpAddr::from([192, 0, 2, 1]);
+        let open = &Cell::new(0_usize);
+        let probe = move || async move {
+            open.set(open.get() + 1);
+            assert!(open.get() <= MAX_CONNECTIONS);
+            sleep(POLL_INTERVAL).await;
+            open.set(open.get() - 1);
+            Ok::<_, String>(SourceAddress { sent: ip, seen: ip })
+        };
+        let ports = join_all((0..NODES).map(|_| probe_in_batches(NODES, probe))).await;
+        assert!(ports.iter().all(|results| results.len() == 2 * NODES));
+    }
+
+    #[tokio::test]
+    async fn probes_stop_after_a_failed_batch() {
+        let results = probe_in_batches(100, || std::future::ready(Err("no response".to_string()))).await;
+        assert_eq!(results.len(), MAX_CONNECTIONS / 100);
     }
 }

@@ -23,6 +23,8 @@ pub struct Results {
     pub has_egress_target: bool,
     /// The problems that each node has reported to the managers.
     pub problems: BTreeMap<String, String>,
+    /// Why `problems` could not be read.
+    pub diagnosis_error: Option<String>,
 }
 
 /// The results of the connections to one node's published port.
@@ -272,7 +274,10 @@ pub fn format_results(results: &Results) -> String {
         return parts.join("\n\n");
     }
     parts.push(failures.join("\n"));
-    parts.push(format_diagnoses(&results.problems));
+    parts.push(match &results.diagnosis_error {
+        Some(error) => format!("the hosts' own diagnoses are missing: {error}"),
+        None => format_diagnoses(&results.problems),
+    });
     parts.join("\n\n")
 }
 
@@ -318,6 +323,15 @@ mod tests {
             text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
             "{text}"
         );
+    }
+
+    #[test]
+    fn failures_are_shown_without_diagnoses() {
+        let mut results = results(&[("a", "b")]);
+        results.diagnosis_error = Some("interrupted".to_string());
+        let text = format_results(&results);
+        assert!(text.contains(&results.failures()[0]), "{text}");
+        assert!(text.ends_with("diagnoses are missing: interrupted"), "{text}");
     }
 
     #[test]
