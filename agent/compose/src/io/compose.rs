@@ -60,9 +60,11 @@ impl Compose {
         Ok(output.lines().map(str::to_string).collect())
     }
 
-    /// Returns the variables that Compose knows, as lines of the form `NAME=VALUE`.
-    pub fn environment(&self) -> anyhow::Result<String> {
-        self.output(&["config", "--environment"], Stdio::piped())
+    /// Returns the variables that Compose knows, as lines of the form `NAME=VALUE`. `exported` is a name and
+    /// a value that take precedence over the env files.
+    pub fn environment(&self, exported: Option<(&str, &str)>) -> anyhow::Result<String> {
+        let arguments = ["config", "--environment"];
+        read_output(self.command(&arguments).envs(exported), &arguments)
     }
 
     /// Builds the project's images on the manager's Engine.
@@ -90,14 +92,18 @@ impl Compose {
     }
 
     fn output(&self, arguments: &[&str], stderr: Stdio) -> anyhow::Result<String> {
-        let output = self.command(arguments).stderr(stderr).output();
-        let output = output.context("run docker compose")?;
-        let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(
-            output.status.success(),
-            "{errors}'docker compose {}' failed",
-            arguments.join(" ")
-        );
-        String::from_utf8(output.stdout).context("read the output of docker compose")
+        read_output(self.command(arguments).stderr(stderr), arguments)
     }
+}
+
+/// Runs the command and returns its output. `arguments` names the command in the error.
+fn read_output(command: &mut Command, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = command.output().context("run docker compose")?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "{errors}'docker compose {}' failed",
+        arguments.join(" ")
+    );
+    String::from_utf8(output.stdout).context("read the output of docker compose")
 }

@@ -62,32 +62,67 @@ impl Client for Files<'_> {
     fn variable(&self, name: &str) -> anyhow::Result<String> {
         match std::env::var(name) {
             Ok(value) => Ok(value),
-            Err(_) => find_variable(&self.compose.environment()?, name),
+            Err(_) => find_variable(name, |exported| self.compose.environment(exported)),
         }
     }
 }
 
-/// Finds a variable in the output of `docker compose config --environment`, which does not quote line breaks.
-fn find_variable(environment: &str, name: &str) -> anyhow::Result<String> {
-    let mut lines = environment.lines();
-    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-    let value = value.with_context(|| format!("the variable {name} is not set"))?;
+/// Finds a variable in the output of [`Compose::environment`].
+///
+/// Compose does not quote line breaks, so a value's second line can look like the next variable. To tell them
+/// apart, this function asks again with the first line exported. The output then loses any further lines.
+fn find_variable(
+    name: &str,
+    environment: impl Fn(Option<(&str, &str)>) -> anyhow::Result<String>,
+) -> anyhow::Result<String> {
+    let output = environment(None)?;
+    let lines = output.split('\n');
+    let mut values = lines.filter_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    let value = values
+        .next()
+        .with_context(|| format!("the variable {name} is not set"))?;
+    // Compare only the number of lines, because the docker CLI adds variables that differ in each run.
+    let expected = environment(Some((name, value)))?.lines().count();
     ensure!(
-        lines.next().is_none_or(|line| line.contains('=')),
-        "the variable {name} has several lines: export it, or use a file"
+        values.next().is_none() && output.lines().count() == expected,
+        "the variable {name} has several lines, or is a line of another variable: export it, or use a file"
     );
     Ok(value.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+
+    fn find(name: &str) -> anyhow::Result<String> {
+        find_variable(name, |exported| {
+            let mut variables = BTreeMap::from([
+                ("A", "p$w="),
+                ("AB", "1"),
+                ("INI", "[db]\nHOST=db\nUSER=admin"),
+                ("KEY", "-----BEGIN\nabc\n-----END"),
+                ("PADDED", "YWJj\nZA=="),
+                ("USER", "root"),
+            ]);
+            variables.extend(exported);
+            let lines = variables.iter().map(|(name, value)| format!("{name}={value}"));
+            Ok(lines.collect::<Vec<_>>().join("\n") + "\n")
+        })
+    }
 
     #[test]
     fn a_value_is_never_truncated() {
-        let environment = "AB=1\nA=p$w=\nKEY=-----BEGIN\nabc\n-----END\n";
-        assert_eq!(find_variable(environment, "A").unwrap(), "p$w=");
-        assert!(find_variable(environment, "KEY").is_err());
-        assert!(find_variable(environment, "B").is_err());
+        assert_eq!(find("A").unwrap(), "p$w=");
+        for name in ["B", "INI", "KEY", "PADDED"] {
+            assert!(find(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_line_of_another_value_is_not_a_variable() {
+        assert!(find("HOST").is_err());
+        assert!(find("USER").is_err());
     }
 }
