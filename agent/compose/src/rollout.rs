@@ -1,8 +1,5 @@
 //! Creates and updates each service as soon as its dependencies allow it, and shows the progress of all
 //! services.
-//!
-//! Progress goes to standard error, because a write to a closed standard output would end the program with
-//! exit code 0 in the middle of the rollout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -181,28 +178,51 @@ async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<()> {
         let Some(pin) = &step.service.volume_pin else {
             continue;
         };
-        let mut spec = step.service.spec.clone();
+        let name = &step.service.spec.name;
         let unrecorded = manager::unrecorded_volumes().await?.volumes;
-        let mut mounts = spec.task.container.mounts.iter();
+        let mut mounts = step.service.spec.task.container.mounts.iter();
         if mounts.any(|mount| unrecorded.iter().any(|volume| volume.name == mount.source)) {
             continue;
         }
-        spec.task
-            .placement
-            .get_or_insert_default()
-            .constraints
-            .retain(|constraint| constraint != pin);
         let services = manager::services(stack).await?;
-        let service = services.iter().find(|service| service.spec.name == spec.name);
-        let service = service.with_context(|| format!("service {} was removed", spec.name))?;
-        manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
+        let service = services.iter().find(|service| service.spec.name == *name);
+        let service = service.with_context(|| format!("service {name} was removed"))?;
+        // Edit the current spec, because somebody may have changed the service during the rollout.
+        if let Some(spec) = without_constraint(&service.spec, pin) {
+            manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
+        }
     }
     Ok(())
+}
+
+/// Returns the spec without the constraint, or `None` if the spec does not have it.
+fn without_constraint(spec: &ServiceSpec, constraint: &str) -> Option<ServiceSpec> {
+    let mut spec = spec.clone();
+    let constraints = &mut spec.task.placement.as_mut()?.constraints;
+    let index = constraints.iter().position(|other| other == constraint)?;
+    constraints.remove(index);
+    Some(spec)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_pin_is_removed() {
+        let pin = "node.hostname==a";
+        let mut edited = ServiceSpec::default();
+        edited.task.placement.get_or_insert_default().constraints = vec!["node.role==worker".to_string()];
+        let mut pinned = edited.clone();
+        pinned
+            .task
+            .placement
+            .get_or_insert_default()
+            .constraints
+            .insert(0, pin.to_string());
+        assert_eq!(without_constraint(&edited, pin), None);
+        assert_eq!(without_constraint(&pinned, pin), Some(edited));
+    }
 
     #[test]
     fn the_wait_for_an_earlier_run_times_out() {
