@@ -84,7 +84,7 @@ struct Alerter<'a> {
     secret_id: SecretOrConfigId,
     tracker: AlertTracker,
     cache: health::Cache,
-    /// The disk usage of each node, by node id.
+    /// The last known disk usage of each node, by node id.
     disks: BTreeMap<NodeId, Disks>,
     disks_polled_at: Option<Instant>,
 }
@@ -113,7 +113,8 @@ impl Alerter<'_> {
             .disks_polled_at
             .is_none_or(|at| at.elapsed() >= disk_poll_interval)
         {
-            self.disks = query_disks(self.host_context, self.node_id, self.manager, state).await;
+            let polled = query_disks(self.host_context, self.node_id, self.manager, state).await;
+            merge_disks(&mut self.disks, polled, |id| state.nodes.contains_key(id));
             self.disks_polled_at = Some(Instant::now());
         }
         let mut facts = health::gather_facts(self.manager, state, &mut self.cache, now);
@@ -170,6 +171,17 @@ async fn query_disks(
     found.filter_map(|result| async { result }).collect().await
 }
 
+/// Adds the result of a poll. A node that missed the poll keeps its last measurement. Otherwise its full disk
+/// would count as resolved before the next poll.
+fn merge_disks(
+    known: &mut BTreeMap<NodeId, Disks>,
+    polled: BTreeMap<NodeId, Disks>,
+    exists: impl Fn(&NodeId) -> bool,
+) {
+    known.extend(polled);
+    known.retain(|id, _| exists(id));
+}
+
 async fn store_alert_state(
     manager: &Manager,
     stored: &StoredAlerts,
@@ -218,5 +230,25 @@ pub async fn send_test(manager: &Manager, node_id: &NodeId) -> Result<AlertTest,
     match io::post(&webhook, &test_message(swarm, node)).await {
         Ok(response) => Ok(AlertTest { server, response }),
         Err(error) => Err(refused(502, format!("{server}: {}", chain(&error)))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::DiskUsageStats;
+
+    use super::*;
+
+    fn node(id: &str, available: u64) -> (NodeId, Disks) {
+        let disk = DiskUsageStats { size: 100, available };
+        (id.into(), Disks::from([("/".to_string(), disk)]))
+    }
+
+    #[test]
+    fn a_node_that_misses_a_poll_keeps_its_disks() {
+        let mut known = BTreeMap::from([node("silent", 1), node("cleaned", 1), node("removed", 1)]);
+        let polled = BTreeMap::from([node("cleaned", 50)]);
+        merge_disks(&mut known, polled, |id| id.as_str() != "removed");
+        assert_eq!(known, BTreeMap::from([node("silent", 1), node("cleaned", 50)]));
     }
 }
