@@ -64,8 +64,9 @@ impl Collector {
         let manager = self.context.manager();
         let manager =
             manager.ok_or("this node is not a manager: scrape a manager for the swarm's metrics\n")?;
-        let state = manager.state().borrow().clone();
         let counters = &mut *self.counters.lock().await;
+        // Read the state under the lock. After an older state, the same failures would be counted again.
+        let state = manager.state().borrow().clone();
         let facts = collect::swarm(self, &manager, &state, counters);
         let mut text = TextEncoder::default();
         counters.failures.update(&state);

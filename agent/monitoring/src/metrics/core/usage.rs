@@ -21,8 +21,9 @@ pub struct ServiceUsage {
 
 #[derive(Debug, Default)]
 pub struct Usage {
-    /// The latest measurement of each task, by task id.
-    last: BTreeMap<String, TaskUsageStats>,
+    /// The usage that is already counted, by task id. A task stays here while it is assigned to this node,
+    /// even if a scrape misses it.
+    counted: BTreeMap<String, TaskUsageStats>,
     /// The usage totals, by service name. Has only the services with a task on this node.
     pub services: BTreeMap<String, ServiceUsage>,
     is_initialized: bool,
@@ -39,27 +40,70 @@ impl Usage {
             (used.tasks, used.memory) = (0, 0);
         }
         for (task, current) in tasks {
-            let Some(service) = service_of(task) else { continue };
+            let Some(service) = service_of(task) else {
+                self.counted.insert(task.clone(), *current);
+                continue;
+            };
             let used = self.services.entry(service.to_string()).or_default();
             used.tasks += 1;
             used.memory += current.memory.unwrap_or(0);
-            let before = match self.last.get(task) {
-                Some(before) => *before,
-                None if self.is_initialized => TaskUsageStats::default(),
-                None => *current,
+            let initial = match self.is_initialized {
+                true => TaskUsageStats::default(),
+                false => *current,
             };
-            let delta = |value: fn(&TaskUsageStats) -> Option<u64>| {
-                let current = value(current).unwrap_or(0);
-                current.saturating_sub(value(&before).unwrap_or(0))
-            };
-            used.cpu += delta(|task| task.cpu);
-            used.received += delta(|task| task.received);
-            used.sent += delta(|task| task.sent);
-            used.read += delta(|task| task.read);
-            used.written += delta(|task| task.written);
+            let counted = self.counted.entry(task.clone()).or_insert(initial);
+            used.cpu += advance(&mut counted.cpu, current.cpu);
+            used.received += advance(&mut counted.received, current.received);
+            used.sent += advance(&mut counted.sent, current.sent);
+            used.read += advance(&mut counted.read, current.read);
+            used.written += advance(&mut counted.written, current.written);
         }
         self.services.retain(|_, used| used.tasks > 0);
-        self.last.clone_from(tasks);
+        self.counted
+            .retain(|task, _| tasks.contains_key(task) || service_of(task).is_some());
         self.is_initialized = true;
+    }
+}
+
+/// Raises `counted` to `current`, and returns the increase. Never lowers it, because a counter can be
+/// unreadable for one scrape, and overlapping scrapes can finish out of order.
+fn advance(counted: &mut Option<u64>, current: Option<u64>) -> u64 {
+    let increase = current.unwrap_or(0).saturating_sub(counted.unwrap_or(0));
+    *counted = current.max(*counted);
+    increase
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the CPU time of a service after scrapes of its tasks.
+    fn cpu_after(scrapes: &[&[(&str, Option<u64>)]]) -> u64 {
+        let mut usage = Usage::default();
+        for scrape in scrapes {
+            let tasks = scrape.iter().map(|&(id, cpu)| {
+                let stats = TaskUsageStats {
+                    cpu,
+                    ..TaskUsageStats::default()
+                };
+                (id.to_string(), stats)
+            });
+            usage.update(&tasks.collect(), |_| Some("web"));
+        }
+        usage.services["web"].cpu
+    }
+
+    #[test]
+    fn usage_is_counted_once() {
+        let task = |cpu: Option<u64>| [("a", cpu)];
+        let first = task(Some(100));
+        let last = task(Some(110));
+        assert_eq!(cpu_after(&[&first, &[], &last]), 10, "missing task");
+        assert_eq!(cpu_after(&[&first, &task(None), &last]), 10, "missing counter");
+        assert_eq!(
+            cpu_after(&[&first, &last, &task(Some(105)), &last]),
+            10,
+            "late scrape"
+        );
     }
 }
