@@ -5,7 +5,7 @@
 //! of its last change, and bytes without a change are never touched.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Read, Write as _};
+use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -81,19 +81,48 @@ pub fn replay(
     target: &mut Target,
     filter: impl Fn(Id) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    let damaged = || Error::Damaged(format!("{} is cut short or invalid", path.display()));
     let unreadable = file_error("read", path);
     let mut reader = BufReader::new(File::open(path).map_err(&unreadable)?);
     while !reader.fill_buf().map_err(&unreadable)?.is_empty() {
         let mut length = [0; 4];
-        reader.read_exact(&mut length).map_err(|_| damaged())?;
+        read_exact(&mut reader, &mut length, path)?;
         let mut frame = vec![0; (u32::from_be_bytes(length) as usize).min(wire::MAX_FRAME_BYTES)];
-        reader.read_exact(&mut frame).map_err(|_| damaged())?;
-        let (name, change) = wire::decode(&frame).map_err(|_| damaged())?;
-        let id = String::from_utf8_lossy(&name).parse().map_err(|_| damaged())?;
+        read_exact(&mut reader, &mut frame, path)?;
+        let (name, change) = wire::decode(&frame).map_err(|_| damaged(path))?;
+        let id = String::from_utf8_lossy(&name)
+            .parse()
+            .map_err(|_| damaged(path))?;
         if filter(id)? {
             target.apply(&name, change)?;
         }
     }
     Ok(())
+}
+
+/// Only a truncated journal counts as damaged. An I/O error may be transient, and a damaged copy is reset.
+fn read_exact(reader: &mut impl Read, buffer: &mut [u8], path: &Path) -> Result<(), Error> {
+    reader.read_exact(buffer).map_err(|error| match error.kind() {
+        ErrorKind::UnexpectedEof => damaged(path),
+        _ => file_error("read", path)(error),
+    })
+}
+
+fn damaged(path: &Path) -> Error {
+    Error::Damaged(format!("{} is cut short or invalid", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn io_error_is_not_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        // Reading a directory fails with EISDIR.
+        let failed = read_exact(&mut File::open(path).unwrap(), &mut [0; 4], path);
+        assert!(matches!(failed, Err(Error::File { .. })), "{failed:?}");
+        let truncated = read_exact(&mut std::io::empty(), &mut [0; 4], path);
+        assert_eq!(truncated, Err(damaged(path)));
+    }
 }
