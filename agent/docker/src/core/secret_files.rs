@@ -158,7 +158,8 @@ impl TemplateFunctions<'_> {
             .secrets_and_configs
             .get(&secret_or_config_key(kind, &reference.content_id()));
         let assignment = assignment.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
-        Ok(String::from_utf8_lossy(&assignment.data).into_owned())
+        String::from_utf8(assignment.data.to_vec())
+            .map_err(|_| format!("{kind_name} target {target} is not text"))
     }
 }
 
@@ -213,6 +214,12 @@ mod tests {
         let template = "{{.Service.Name}} {{secret \"key\"}} {{env \"A\"}}";
         let items = [
             item(SecretOrConfigKind::Secret, "s1", "hunter2", ""),
+            Assignments::single(SecretOrConfigAssignment {
+                kind: SecretOrConfigKind::Secret as i32,
+                id: "binary".into(),
+                data: Bytes::from_static(b"\xff"),
+                templating: String::new(),
+            }),
             item(SecretOrConfigKind::Config, "c1", template, "golang"),
             item(SecretOrConfigKind::Config, "c2", "{{secret \"other\"}}", "golang"),
             item(SecretOrConfigKind::Config, "c3", "{{ x }}", "jinja"),
@@ -282,5 +289,13 @@ mod tests {
             read(&[], &[("c3", "x")]).unwrap_err(),
             "failed to expand templated config c3: unrecognized template type \"jinja\""
         );
+    }
+
+    #[test]
+    fn template_rejects_binary_secret() {
+        let secrets = [("binary", "key")];
+        assert_eq!(read(&secrets, &[]).unwrap()[0].data, Bytes::from_static(b"\xff"));
+        let error = read(&secrets, &[("c1", "app.conf")]).unwrap_err();
+        assert!(error.ends_with("secret target key is not text"), "{error}");
     }
 }
