@@ -58,7 +58,7 @@ pub async fn take() -> anyhow::Result<()> {
     // An interrupted earlier attempt may have left Docker stopped.
     let was_running = is_taken() || is_running_or_starting("docker.service").await?;
     if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
-        return match restore_engine_socket(was_running).await {
+        return match roll_back(was_off, was_running).await {
             Ok(()) => Err(error.context("everything is as before")),
             Err(undo) => Err(undo.context(format!(
                 "{error:#}. Run skep docker-socket release to undo the rest"
@@ -158,7 +158,7 @@ fn has_unit(unit: &str) -> bool {
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
-        Err(_) => data_root().join("swarm/docker-state.json").exists(),
+        Err(_) => data_root().await.join("swarm/docker-state.json").exists(),
     };
     ensure!(!is_in_swarm_mode, swarm_mode_message(engine.socket()));
     Ok(())
@@ -183,11 +183,24 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Docker's `data-root`, which holds its images, containers and swarm state.
-pub fn data_root() -> PathBuf {
+/// Docker's `data-root`, which holds its images, containers and swarm state. While Docker is stopped, an
+/// option that its unit takes from a variable is not found.
+pub async fn data_root() -> PathBuf {
+    let command_line = dockerd_command().await.unwrap_or_default();
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
-    let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
-    PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))
+    parse_data_root(&command_line, &settings)
+}
+
+fn parse_data_root(command_line: &str, settings: &str) -> PathBuf {
+    let words = command_line.split([' ', '=']);
+    let option = words.skip_while(|word| *word != "--data-root").nth(1);
+    let option = option.filter(|path| !path.contains('$'));
+    let settings: Value = serde_json::from_str(settings).unwrap_or_default();
+    PathBuf::from(
+        option
+            .or(settings["data-root"].as_str())
+            .unwrap_or("/var/lib/docker"),
+    )
 }
 
 /// Returns where dockerd will listen after its next start.
@@ -336,6 +349,17 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
     Ok(())
 }
 
+/// Undoes a failed [`take`]. `was_off` is true if live-restore was off before.
+async fn roll_back(was_off: bool, was_running: bool) -> anyhow::Result<()> {
+    // The marker is missing if the drop-in could not be written.
+    let is_unrecorded = was_off && !has_live_restore_marker(DROP_IN);
+    restore_engine_socket(was_running).await?;
+    if is_unrecorded {
+        switch_live_restore_off().await?;
+    }
+    Ok(())
+}
+
 async fn restore_engine_socket(was_running: bool) -> anyhow::Result<()> {
     if is_taken() {
         fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
@@ -425,5 +449,24 @@ async fn print_containers_with_stale_socket() {
             names.join(", ")
         ),
         Err(error) => say!("restart all containers that have mounted Docker's socket ({error})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_root_comes_from_command_line_or_settings() {
+        let unit = "{ path=/usr/bin/dockerd ; argv[]=/usr/bin/dockerd --data-root /a ; ignore_errors=no }";
+        for (command_line, settings, expected) in [
+            (unit, "", "/a"),
+            ("dockerd --data-root=/a -H fd://", "{}", "/a"),
+            ("dockerd -H fd://", r#"{"data-root": "/b"}"#, "/b"),
+            ("dockerd --data-root $ROOT", "", "/var/lib/docker"),
+            ("", "", "/var/lib/docker"),
+        ] {
+            assert_eq!(parse_data_root(command_line, settings), Path::new(expected));
+        }
     }
 }

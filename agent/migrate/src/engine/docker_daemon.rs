@@ -19,15 +19,16 @@ const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 pub async fn docker_swarm_dir() -> PathBuf {
     let root = match Engine::new(engine_socket(None)).info().await {
         Ok(info) => info.data_root,
-        Err(_) => {
-            std::fs::read_to_string(DATA_ROOT_FILE).map_or_else(|_| takeover::data_root(), PathBuf::from)
-        }
+        Err(_) => match std::fs::read_to_string(DATA_ROOT_FILE) {
+            Ok(root) => PathBuf::from(root),
+            Err(_) => takeover::data_root().await,
+        },
     };
     root.join("swarm")
 }
 
 /// Saves the path of Docker's data root. Call this before stopping Docker, because a stopped Engine cannot be
-/// queried. Reading daemon.json is not enough, because the path may be set with `dockerd --data-root`.
+/// queried. Reading its settings is not enough, because its unit may take the path from a variable.
 async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
