@@ -14,6 +14,8 @@ pub const PROGRAM: &str = "/program/skep";
 pub const SOCKET: &str = "/run/skep-gateway/feed.sock";
 
 const PROGRAM_NAME: &str = "skep";
+/// A link to the running binary. Unlike the binary's path, it stays valid when an upgrade replaces the file.
+const RUNNING_BINARY: &str = "/proc/self/exe";
 
 /// Host directories of this node's gateway.
 #[derive(Clone, Debug)]
@@ -47,6 +49,26 @@ impl GatewayFiles {
     /// Creates the directories and installs this agent's binary, replacing an older one. Uses a hard link, or
     /// a copy across file systems.
     pub fn prepare(&self) -> Result<(), FileError> {
+        self.install(Path::new(RUNNING_BINARY))
+    }
+
+    /// Returns a host path of this agent's binary. If the file has been replaced or removed, installs the
+    /// running binary and returns that path.
+    pub fn binary_path(&self) -> Result<PathBuf, FileError> {
+        self.resolve_or_install(Path::new(RUNNING_BINARY))
+    }
+
+    fn resolve_or_install(&self, link: &Path) -> Result<PathBuf, FileError> {
+        let path = fs::read_link(link).on_file("find", link)?;
+        if path.is_file() {
+            return Ok(path);
+        }
+        self.install(link)?;
+        Ok(self.program_dir.join(PROGRAM_NAME))
+    }
+
+    /// `link` is a link to the binary in `/proc`.
+    fn install(&self, link: &Path) -> Result<(), FileError> {
         let _guard = self.install_lock.lock();
         for (dir, mode) in [
             (&self.program_dir, 0o755),
@@ -58,15 +80,15 @@ impl GatewayFiles {
                 .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
                 .on_file("create", dir)?;
         }
-        let current_exe = std::env::current_exe().on_file("find", "/proc/self/exe")?;
         let installed = self.program_dir.join(PROGRAM_NAME);
         let new = self.program_dir.join("skep.new");
-        if is_same_binary(&current_exe, &installed) {
+        if is_same_binary(link, &installed) {
             return Ok(());
         }
         default_if_not_found(fs::remove_file(&new)).on_file("remove", &new)?;
-        fs::hard_link(&current_exe, &new)
-            .or_else(|_| fs::copy(&current_exe, &new).map(drop))
+        fs::read_link(link)
+            .and_then(|path| fs::hard_link(path, &new))
+            .or_else(|_| fs::copy(link, &new).map(drop))
             .on_file("copy the program to", &new)?;
         fs::rename(&new, &installed).on_file("install", &installed)
     }
@@ -98,4 +120,28 @@ fn is_same_binary(current_exe: &Path, installed: &Path) -> bool {
         || (current_exe.dev() != installed.dev()
             && current_exe.len() == installed.len()
             && current_exe.mtime() <= installed.mtime())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn replaced_binary_is_still_installed() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let files = GatewayFiles::new(&root.join("state"), &root.join("run"));
+        let binary = root.join("skep");
+        fs::write(&binary, "running").unwrap();
+        let open = fs::File::open(&binary).unwrap();
+        let link = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
+        assert_eq!(files.resolve_or_install(&link).unwrap(), binary);
+
+        fs::remove_file(&binary).unwrap();
+        fs::write(&binary, "newer").unwrap();
+        let installed = files.resolve_or_install(&link).unwrap();
+        assert_eq!(fs::read_to_string(installed).unwrap(), "running");
+    }
 }

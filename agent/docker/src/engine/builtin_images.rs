@@ -81,7 +81,8 @@ pub fn add_mounts(params: &mut CreateParams, files: &GatewayFiles) -> anyhow::Re
         binds.extend(files.binds());
         inherit_log_filter(params.body.env.get_or_insert_default());
     } else {
-        binds.push(format!("{}:{PROGRAM}:ro", std::env::current_exe()?.display()));
+        let binary = in_place(|| files.binary_path())?;
+        binds.push(format!("{}:{PROGRAM}:ro", binary.display()));
     }
     binds.extend(libraries);
     Ok(())
