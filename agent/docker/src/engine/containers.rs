@@ -36,10 +36,7 @@ impl Engine {
             labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
         };
         let plain = list.into_iter().filter(|container| !is_task(container));
-        let names = plain.filter_map(|container| container.names?.pop());
-        Ok(names
-            .map(|name| name.trim_start_matches('/').to_string())
-            .collect())
+        Ok(plain.filter_map(|container| container_name(&container)).collect())
     }
 
     /// Ids of the containers that run on a network.
@@ -61,10 +58,7 @@ impl Engine {
             })
         };
         let found = list.into_iter().filter(has_mounted);
-        let names = found.filter_map(|container| container.names?.into_iter().next());
-        Ok(names
-            .map(|name| name.trim_start_matches('/').to_string())
-            .collect())
+        Ok(found.filter_map(|container| container_name(&container)).collect())
     }
 
     pub(super) async fn list(
@@ -117,6 +111,16 @@ impl Engine {
     pub async fn hostname(&self, id: &str) -> Result<String, EngineError> {
         let config = self.inspect(id).await?.config;
         Ok(config.and_then(|config| config.hostname).unwrap_or_default())
+    }
+
+    /// The number of networks that the container is on, or will join when it starts.
+    ///
+    /// # Errors
+    /// Fails if the container cannot be inspected.
+    pub async fn network_count(&self, id: &str) -> Result<usize, EngineError> {
+        let settings = self.inspect(id).await?.network_settings;
+        let networks = settings.and_then(|settings| settings.networks);
+        Ok(networks.map_or(0, |networks| networks.len()))
     }
 
     /// Creates a task's container on all its networks. Returns its id.
@@ -212,5 +216,28 @@ impl Engine {
             .build();
         let call = docker.remove_container(id, Some(options));
         ignore_not_found(with_timeout("remove", id, WRITE_TIMEOUT, call).await)
+    }
+}
+
+/// The container's own name. Docker also lists one name for each link to the container, such as `/web/db`.
+pub(super) fn container_name(container: &ContainerSummary) -> Option<String> {
+    let names = container.names.iter().flatten();
+    names
+        .map(|name| name.trim_start_matches('/'))
+        .find(|name| !name.contains('/'))
+        .map(String::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn container_name_ignores_links() {
+        let container = ContainerSummary {
+            names: Some(vec!["/app/db".into(), "/db".into(), "/web/db".into()]),
+            ..ContainerSummary::default()
+        };
+        assert_eq!(container_name(&container).as_deref(), Some("db"));
     }
 }

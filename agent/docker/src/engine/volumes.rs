@@ -9,6 +9,7 @@ use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use skep_model::Mount;
 use skep_orchestrator::placement_labels::is_local_volume;
 
+use super::containers::container_name;
 use super::create::{CreateParams, label};
 use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, if_exists, ignore_not_found, with_timeout};
 
@@ -120,7 +121,7 @@ impl Engine {
             .into_iter()
             .filter(has_mounted)
             .map(|container| MountUser {
-                name: container_name(&container),
+                name: container_name(&container).unwrap_or_default(),
                 is_task: container
                     .labels
                     .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
@@ -142,16 +143,11 @@ impl Engine {
             .await?
             .iter()
             .find(is_writer)
-            .map(container_name))
+            .map(|container| container_name(container).unwrap_or_default()))
     }
 }
 
 /// Whether the volume's data exists only on this node.
 pub fn is_local(volume: &Volume) -> bool {
     volume.driver == "local" && volume.options.is_empty()
-}
-
-fn container_name(container: &ContainerSummary) -> String {
-    let names = container.names.as_deref().unwrap_or_default();
-    names.concat().trim_start_matches('/').to_string()
 }

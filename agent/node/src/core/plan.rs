@@ -458,7 +458,7 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
 }
 
 /// Whether the task is the gateway, whose networks change while it runs.
-fn is_gateway(task: &TaskAssignment) -> bool {
+pub fn is_gateway(task: &TaskAssignment) -> bool {
     task.spec.container.image == gateway::IMAGE
 }
 

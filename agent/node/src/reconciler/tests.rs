@@ -260,3 +260,18 @@ async fn backoff_is_removed_with_its_task() {
     reconciler.step();
     assert_eq!(Vec::from_iter(reconciler.backoffs.into_keys()), ["stays"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn connect_backs_off_while_the_network_is_down() {
+    let node = Node::start(&[("gateway", None)]);
+    let reporter = node.channels.reporter();
+    reporter.set_problem(Component::NetworkStart, Some("no eBPF".to_string()));
+    let reconciler = Reconciler::new(node.setup());
+    let desired = node.channels.desired.borrow().clone();
+    let connect = Action::Connect {
+        task_id: "gateway".into(),
+        container_id: "gateway".into(),
+    };
+    let outcome = reconciler.worker.perform(connect, &desired).await;
+    assert!(matches!(outcome, Outcome::Retry { .. }), "{outcome:?}");
+}

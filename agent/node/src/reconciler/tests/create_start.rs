@@ -92,3 +92,41 @@ async fn shutdown_abandons_hung_start_and_stops_no_container() {
     assert!(node.has_ended());
     assert_eq!(node.engine.changes(), [CREATE, START]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn container_that_lacks_a_network_is_not_started() {
+    let node = Node::start(&[]);
+    node.engine.script().set("partial", "created", "create");
+    node.assign("partial", Assigned, None);
+    let attachment = |id: &str| skep_model::NetworkAttachment {
+        network_id: id.into(),
+        ..Default::default()
+    };
+    node.edit("partial", |task| {
+        task.networks = vec![attachment("n1"), attachment("n2")]
+    });
+    let status = node.reaches("partial", Failed, SHORT_TIMEOUT).await;
+    assert_eq!(
+        status.err,
+        "starting container failed: it is on only 1 of its 2 networks"
+    );
+    assert_eq!(node.engine.count("POST /containers/partial/start"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_task_with_an_allow_list_needs_the_network_to_start() {
+    let node = Node::start(&[]);
+    node.assign("web", Assigned, None);
+    node.edit("web", |task| task.allowed = vec!["10.0.0.0/8".parse().unwrap()]);
+    sleep(SHORT_TIMEOUT).await;
+    node.reaches("web", Starting, SHORT_TIMEOUT).await;
+    let reporter = node.channels.reporter();
+    reporter.set_problem(Component::NetworkStart, Some("no eBPF".to_string()));
+    let status = node
+        .reaches("web", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
+        .await;
+    assert_eq!(status.err, "the network of this node is not up: no eBPF");
+    assert_eq!(node.engine.count(START), 0);
+    node.assign("open", Assigned, None);
+    node.reaches("open", Running, SHORT_TIMEOUT).await;
+}

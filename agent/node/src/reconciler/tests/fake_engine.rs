@@ -225,7 +225,11 @@ impl Script {
 fn inspection(id: &str, state: &str) -> HttpResponse {
     let state = json!({"Status": state, "Pid": 7, "ExitCode": 137});
     let config = json!({"Labels": {label::TASK_ID: id}});
-    reply(200, json!({"Id": id, "State": state, "Config": config}))
+    let settings = json!({"Networks": {"n1": {}}});
+    reply(
+        200,
+        json!({"Id": id, "State": state, "Config": config, "NetworkSettings": settings}),
+    )
 }
 
 fn row((id, state): (&String, &&str)) -> Value {

@@ -96,7 +96,7 @@ impl Worker {
 
     /// Returns the outcome for a task while the node's network is not up. The task waits if the network is
     /// still starting. If the start has failed, the task is rejected so that it can run on another node.
-    fn network_unavailable(&self) -> Outcome {
+    pub(super) fn network_unavailable(&self) -> Outcome {
         match self.channels.reporter.problem(Component::NetworkStart) {
             None => Outcome::Retry {
                 reason: format!("{NOT_UP} yet"),
@@ -113,8 +113,14 @@ impl Worker {
         container_id: &str,
         desired: &DesiredState,
     ) -> Outcome {
-        let (Some(task), Some(network)) = (desired.task(task_id), self.network()) else {
+        let Some(task) = desired.task(task_id) else {
             return Outcome::Inspect(container_id.to_string());
+        };
+        // The task already runs, so it is not rejected even if the network has failed to start.
+        let Some(network) = self.network() else {
+            return Outcome::Retry {
+                reason: NOT_UP.to_string(),
+            };
         };
         wait_for_data_plane(&network, desired.index).await;
         let mut networks = Vec::new();
@@ -131,7 +137,10 @@ impl Worker {
             Ok(()) => Outcome::Retry {
                 reason: failed.join("; "),
             },
-            Err(error) if error.status() == Some(404) => Outcome::Inspect(container_id.to_string()),
+            // The Engine also responds with 404 if one of the networks is gone.
+            Err(error) if error.status() == Some(404) && self.is_gone(container_id).await => {
+                Outcome::Inspect(container_id.to_string())
+            }
             Err(error) => retry(&error),
         }
     }

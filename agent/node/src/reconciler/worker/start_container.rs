@@ -12,7 +12,7 @@ use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
 
 use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network};
-use crate::core::plan::LISTEN_DEADLINE_MS;
+use crate::core::plan::{LISTEN_DEADLINE_MS, is_gateway};
 use crate::io::sockets;
 use crate::reconciler::etc_files::{self, HostsError};
 
@@ -27,12 +27,8 @@ const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Worker {
     pub(super) async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
-        if tokio::time::timeout(DATA_PLANE_TIMEOUT, self.await_allow_list(task_id))
-            .await
-            .is_err()
-        {
-            let reason = "the allow list of the task's host ports is not in force yet".into();
-            return Outcome::Retry { reason };
+        if let Err(outcome) = self.await_allow_list(task_id).await {
+            return outcome;
         }
         // Check the volumes again before the start. A new volume did not exist before the container was
         // created, and an existing one may have changed since.
@@ -48,6 +44,9 @@ impl Worker {
             Ok(call) => call,
             Err(outcome) => return outcome,
         };
+        if let Err(outcome) = self.check_networks(task_id, &container_id).await {
+            return outcome;
+        }
         if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
             return outcome;
         }
@@ -75,30 +74,58 @@ impl Worker {
     }
 
     /// Waits until the data plane enforces the task's allow list. For dynamically chosen ports, the port
-    /// numbers must first come back from the managers in the assignments.
-    async fn await_allow_list(&self, task_id: &TaskId) {
+    /// numbers must first come back from the managers in the assignments. The container must not start if
+    /// this fails, because its ports would be open to every client.
+    async fn await_allow_list(&self, task_id: &TaskId) -> Result<(), Outcome> {
         let has_list = self
             .channels
             .desired
             .borrow()
             .task(task_id)
             .is_some_and(|task| !task.allowed.is_empty());
-        if !has_list {
-            return;
+        if !has_list || !self.channels.has_data_plane {
+            return Ok(());
         }
+        let Some(network) = self.network() else {
+            return Err(self.network_unavailable());
+        };
         let has_numbers = |task: &TaskAssignment| !task.ports.iter().any(is_dynamic);
         let mut desired = self.channels.desired.clone();
         let enforced = async {
             let known = desired.wait_for(|desired| desired.task(task_id).is_none_or(has_numbers));
             let index = known.await.ok()?.index;
-            self.network()?
-                .applied()
-                .wait_for(|&at| at >= index)
-                .await
-                .ok()
-                .map(drop)
+            network.applied().wait_for(|&at| at >= index).await.ok().map(drop)
         };
-        self.channels.shutdown.run_until_cancelled(enforced).await;
+        let enforced = self.channels.shutdown.run_until_cancelled(enforced);
+        match tokio::time::timeout(DATA_PLANE_TIMEOUT, enforced).await {
+            Ok(Some(Some(()))) => Ok(()),
+            _ => Err(Outcome::Retry {
+                reason: "the allow list of the task's host ports is not in force yet".into(),
+            }),
+        }
+    }
+
+    /// Fails the task if its container lacks a network. The second and later networks are connected after
+    /// the container is created, and a timeout or a restart of the agent can interrupt that. The gateway is
+    /// exempt, because its networks are reconciled while it runs.
+    async fn check_networks(&self, task_id: &TaskId, container_id: &str) -> Result<(), Outcome> {
+        let expected = match self.channels.desired.borrow().task(task_id) {
+            Some(task) if self.channels.has_data_plane && !is_gateway(task) => task.network_ids().len(),
+            _ => 0,
+        };
+        if expected <= 1 {
+            return Ok(());
+        }
+        match self.engine.network_count(container_id).await {
+            Ok(count) if count >= expected => Ok(()),
+            Ok(count) => Err(Outcome::Ended {
+                state: TaskState::Failed,
+                message: "starting",
+                err: format!("starting container failed: it is on only {count} of its {expected} networks"),
+            }),
+            Err(error) if error.status() == Some(404) => Err(Outcome::Inspect(container_id.to_string())),
+            Err(error) => Err(retry(&error)),
+        }
     }
 
     async fn finish_etc_files(&self, task_id: &TaskId, container_id: &str) -> Result<(), Outcome> {
@@ -121,7 +148,7 @@ impl Worker {
         })
     }
 
-    async fn is_gone(&self, container_id: &str) -> bool {
+    pub(super) async fn is_gone(&self, container_id: &str) -> bool {
         matches!(self.engine.container(container_id).await, Ok(None))
     }
 
