@@ -122,10 +122,16 @@ impl Daemon {
 
 /// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
 fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
-    let manager = channels.manager()?;
+    // A manager that has not started yet still has its Raft data. The flag is read first, because it is
+    // cleared only after the manager is published.
+    let is_starting = channels.role_status.borrow().is_starting;
+    let manager = channels.manager();
+    if manager.is_none() && !is_starting {
+        return None;
+    }
     let mut text =
         String::from("You are attempting to leave the swarm on a node that is participating as a manager. ");
-    if manager.leader().borrow().is_some() {
+    if let Some(manager) = manager.filter(|manager| manager.leader().borrow().is_some()) {
         let state = manager.state().borrow().clone();
         let members: Vec<_> = state
             .nodes
@@ -241,5 +247,14 @@ mod tests {
         assert_eq!(left(), [DRIVER_DIR, state_dir::MARKER_FILE]);
         assert_eq!(wipe(dir.path(), true), Vec::<String>::new());
         assert_eq!(left(), [DRIVER_DIR]);
+    }
+
+    #[tokio::test]
+    async fn manager_that_has_not_started_is_warned() {
+        let channels = MemberChannels::for_tests();
+        assert_eq!(manager_leave_warning(&channels), None);
+        channels.role_status.send_modify(|role| role.is_starting = true);
+        let warning = manager_leave_warning(&channels).unwrap();
+        assert!(warning.contains("Use `--force`"), "{warning}");
     }
 }
