@@ -182,7 +182,7 @@ impl NodeDaemon for Daemon {
     }
 
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
-        forward_to_task::dial(&self.member_channels()?, container_id, port).await
+        forward_to_task::dial(&self.context.engine, &self.member_channels()?, container_id, port).await
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {

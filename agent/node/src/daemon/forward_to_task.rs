@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::blocking;
+use skep_docker::core::container::Phase;
+use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
 use skep_network::io::namespace::run_at_path;
 
@@ -19,12 +21,15 @@ use crate::state::MemberChannels;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn dial(
+    engine: &Engine,
     channels: &MemberChannels,
     container_id: &str,
     port: u16,
 ) -> Result<tokio::net::TcpStream, ApiError> {
     let refused = |message: String| ApiError { status: 502, message };
-    let pid = pid(channels, container_id).ok_or_else(|| refused("its container does not run".to_string()))?;
+    let found = pid(engine, channels, container_id).await;
+    let found = found.map_err(|error| refused(chain(&error)))?;
+    let pid = found.ok_or_else(|| refused("its container does not run".to_string()))?;
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
     let connected = blocking(move || run_at_path(&path, || connect(port))).await;
     let connected = connected.map_err(|error| refused(chain(&error)))?;
@@ -38,12 +43,21 @@ pub async fn dial(
     })
 }
 
-/// Returns the pid of the container's main process, if the container is running.
-fn pid(channels: &MemberChannels, container_id: &str) -> Option<i64> {
-    let statuses = channels.statuses.borrow();
-    let mut containers = statuses.values().filter_map(|status| status.container.as_ref());
-    let container = containers.find(|container| container.container_id == container_id)?;
-    (container.pid > 0 && container.exit_code.is_none()).then_some(container.pid)
+/// Returns the pid of the container's main process, if the container is running and belongs to a task of this
+/// node. Asks the Engine, because the task statuses omit tasks that have not changed since the agent started.
+async fn pid(
+    engine: &Engine,
+    channels: &MemberChannels,
+    container_id: &str,
+) -> Result<Option<i64>, EngineError> {
+    let Some(container) = engine.container(container_id).await? else {
+        return Ok(None);
+    };
+    let is_assigned = channels.desired.borrow().task(&container.task_id).is_some();
+    Ok(match container.phase {
+        Phase::Running { pid } if pid > 0 && is_assigned => Some(pid),
+        _ => None,
+    })
 }
 
 fn connect(port: u16) -> io::Result<TcpStream> {
