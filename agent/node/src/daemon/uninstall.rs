@@ -37,8 +37,7 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The files cannot be saved.
 pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
-    // An unreadable identity also counts as a membership.
-    let is_in_swarm = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
+    let is_in_swarm = has_membership(&options.state_dir);
     if !is_in_swarm && !PortForwardingFile::new(&options.state_dir).exists() {
         return Ok(());
     }
@@ -60,6 +59,11 @@ pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether this node is in a swarm. Locked, damaged and incomplete files also count as a membership.
+fn has_membership(state_dir: &Path) -> bool {
+    !matches!(state_dir::load(state_dir, None), Ok(None))
+}
+
 /// Uses a hard link if possible, which needs no disk space. A missing source results in an empty file.
 fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let copied = match fs::remove_file(to) {
@@ -76,26 +80,34 @@ fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 /// Prints what cannot be removed, and continues with the rest.
 ///
 /// # Errors
-/// Containers of the swarm would be left. Nothing that a retry needs has been removed in that case.
+/// Docker cannot remove the swarm's containers. Nothing that a retry needs has been removed in that case.
 pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let socket = docker_socket::engine_socket(options.docker_socket.as_deref());
     let engine = Engine::new(socket.clone());
     let has_docker = system::docker_installed(&socket);
-    if has_docker && let Err(failure) = engine.info().await {
-        bail!(
-            "Docker does not respond, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
-             apt purge skep again",
-            chain(&failure)
-        );
-    }
+    let is_swarm_mode_active = has_docker
+        && match engine.info().await {
+            Ok(info) => info.swarm_active,
+            Err(failure) => bail!(
+                "Docker does not respond, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
+                 apt purge skep again",
+                chain(&failure)
+            ),
+        };
     // Docker calls the network driver when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     notify_managers(&options.state_dir).await;
-    if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
-        // Filter by node id, because Docker's own Swarm mode may be running tasks on this host by now.
-        let label_filter = format!("{}={node_id}", label::NODE_ID);
-        if let Err(left) = remove_containers(&engine, &label_filter).await {
-            bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");
+    if has_docker && has_membership(&options.state_dir) {
+        if let Some(label_filter) = container_filter(&options.state_dir, is_swarm_mode_active) {
+            if let Err(left) = remove_containers(&engine, &label_filter).await {
+                bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");
+            }
+        } else {
+            say_error!(
+                "not removed: the swarm's containers. This node's id is lost, so they look like those of Docker's own Swarm mode. \
+                 List both with docker ps --all --filter label={}",
+                label::TASK_ID
+            );
         }
     }
     let files = TaskFiles::new(&options.state_dir, &options.run_dir).clear();
@@ -120,6 +132,17 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
         say_error!("not removed: {error}");
     }
     Ok(())
+}
+
+/// Returns the label filter that selects the swarm's containers. Docker's own Swarm mode may be running tasks
+/// on this host by now, and only the node id distinguishes them. Returns `None` if it is needed but lost.
+fn container_filter(state_dir: &Path, is_swarm_mode_active: bool) -> Option<String> {
+    let cached = || Some(AssignmentCache::new(state_dir).load_any()?.node_id);
+    match Identity::stored_node_id(state_dir).ok().flatten().or_else(cached) {
+        Some(node_id) => Some(format!("{}={node_id}", label::NODE_ID)),
+        None if is_swarm_mode_active => None,
+        None => Some(label::TASK_ID.to_string()),
+    }
 }
 
 /// Notifies the managers, which then remove this node at once. Prints a hint if none responds.
@@ -151,4 +174,27 @@ async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identit
     let response = tokio::time::timeout(NOTIFY_TIMEOUT, channels.client.leave()).await;
     let response = response.map_err(|_| "they do not respond".to_string())?;
     response.map_err(|failure| chain(&failure))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::desired_state::DesiredState;
+
+    use super::*;
+
+    #[test]
+    fn containers_are_found_without_an_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!has_membership(dir.path()));
+        assert_eq!(container_filter(dir.path(), false).unwrap(), label::TASK_ID);
+        assert_eq!(container_filter(dir.path(), true), None);
+        let desired = DesiredState {
+            node_id: "n1".into(),
+            ..DesiredState::default()
+        };
+        AssignmentCache::new(dir.path()).store(&desired).unwrap();
+        assert!(has_membership(dir.path()));
+        let filter = container_filter(dir.path(), true).unwrap();
+        assert_eq!(filter, "com.docker.swarm.node.id=n1");
+    }
 }
