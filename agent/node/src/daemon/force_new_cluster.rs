@@ -11,14 +11,14 @@ use skep_model::restore::AddressOptions;
 use skep_orchestrator::authorization;
 
 use super::errors::{error, not_in_a_swarm};
-use super::reconnect::update_cached_address;
+use super::reconnect::{AddressBackup, update_cached_address};
 use super::{Daemon, MemberGuard, restart};
 use crate::member::StartParams;
 use crate::state::MemberChannels;
 
 impl Daemon {
     /// Restarts this node as the only manager. Containers and forwarding keep running meanwhile. On error,
-    /// the stored membership is resumed.
+    /// the stored membership is resumed with its old addresses.
     pub(super) async fn force_new_cluster(
         &self,
         request: InitRequest,
@@ -46,6 +46,7 @@ impl Daemon {
         let (_, addresses) = self.own_addresses(member.channels(), unlock_key.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         self.suspend(member).await;
+        let backup = AddressBackup::load(&self.context.state_dir);
         match self.restart_as_sole_manager(addresses, unlock_key.clone()).await {
             Ok(start) => {
                 let node_id = start.identity.node_id.clone();
@@ -53,6 +54,7 @@ impl Daemon {
                 Ok(node_id.into())
             }
             Err(failure) => {
+                backup.restore(&self.context.state_dir);
                 restart::resume_membership(self, unlock_key, &mut slot).await;
                 Err(failure)
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
+use skep_host::core::nat::Nat;
 use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
@@ -92,8 +93,8 @@ impl Daemon {
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
 
-    /// Restarts the membership with new addresses. The membership is resumed even if the addresses cannot be
-    /// stored.
+    /// Restarts the membership with new addresses. If they cannot be stored, the membership is resumed with
+    /// the old ones.
     async fn move_to(
         &self,
         next: NodeAddresses,
@@ -103,7 +104,11 @@ impl Daemon {
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         let node_id = member.channels().node_id.clone();
         self.suspend(member).await;
+        let backup = AddressBackup::load(&self.context.state_dir);
         let stored = self.store_addresses(&node_id, next, unlock_key.as_ref());
+        if stored.is_err() {
+            backup.restore(&self.context.state_dir);
+        }
         restart::resume_membership(self, unlock_key, slot).await;
         stored
     }
@@ -124,6 +129,35 @@ impl Daemon {
         update_cached_address(state_dir, node_id, next.data_path)?;
         in_place(|| state_dir::store_member_info(state_dir, &member_info))
             .map_err(|failure| error(500, chain(&failure)))
+    }
+}
+
+/// The files that hold this node's data path address. They are written before `node.json`, and must be
+/// restored if a change of address fails in between.
+pub(super) struct AddressBackup {
+    nat: Option<Nat>,
+    cached: Option<DesiredState>,
+}
+
+impl AddressBackup {
+    /// The membership must be suspended, so that the assignments do not change before a restore.
+    pub(super) fn load(state_dir: &Path) -> AddressBackup {
+        in_place(|| AddressBackup {
+            nat: nat::load(state_dir),
+            cached: AssignmentCache::new(state_dir).load_any(),
+        })
+    }
+
+    /// Errors are only logged, because the caller returns the error that made the restore necessary.
+    pub(super) fn restore(&self, state_dir: &Path) {
+        if let Err(failure) = in_place(|| nat::store(state_dir, self.nat)) {
+            tracing::warn!(error = %chain(&failure), "cannot restore the NAT record");
+        }
+        if let Some(cached) = &self.cached
+            && let Err(failure) = in_place(|| AssignmentCache::new(state_dir).store(cached))
+        {
+            tracing::warn!(error = %chain(&failure), "cannot restore the data path address");
+        }
     }
 }
 
@@ -158,5 +192,42 @@ async fn wait_for_handshake(channels: &MemberChannels, address: String) -> Resul
             }
             Err(failure @ PingError::Refused { .. }) => return Err(error(403, failure.to_string())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::{Assignments, PeerAssignment};
+
+    use super::*;
+
+    #[test]
+    fn backup_undoes_a_change_of_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let node_id: NodeId = "n1".into();
+        let cache = AssignmentCache::new(dir.path());
+        let desired = DesiredState {
+            node_id: node_id.clone(),
+            assignments: Arc::new(Assignments::single(PeerAssignment {
+                node_id: node_id.clone(),
+                underlay: "10.0.0.1".into(),
+                ..PeerAssignment::default()
+            })),
+            ..DesiredState::default()
+        };
+        cache.store(&desired).unwrap();
+        let backup = AddressBackup::load(dir.path());
+        let next = Nat {
+            public: IpAddr::from([192, 0, 2, 1]),
+            local: IpAddr::from([10, 0, 0, 1]),
+            listen_port: 2377,
+        };
+        nat::store(dir.path(), Some(next)).unwrap();
+        assert!(update_cached_address(dir.path(), &node_id, next.public).is_ok());
+        backup.restore(dir.path());
+        assert_eq!(nat::load(dir.path()), None);
+        assert_eq!(cache.load(&node_id).underlay_of(&node_id), Some("10.0.0.1"));
     }
 }
