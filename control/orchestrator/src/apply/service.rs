@@ -302,25 +302,26 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
             .filter(|p| p.published_port != 0)
             .map(|p| (p.protocol, p.published_port)),
     );
-    let mut ports: Vec<PortConfig> = Vec::new();
-    for port in requested {
-        let mut port = port.clone();
-        if port.published_port == 0 && port.publish_mode() == PublishMode::Ingress {
-            let without_published_port = |existing: &PortConfig| PortConfig {
-                published_port: 0,
-                ..existing.clone()
-            };
-            let previous = service.ports.iter().find(|existing| {
-                without_published_port(existing) == port
-                    && used.insert((existing.protocol, existing.published_port))
-            });
-            port.published_port = match previous {
-                Some(existing) => existing.published_port,
-                None => ipam::take_port(&mut used, port.protocol)
-                    .ok_or_else(|| failed_precondition("no dynamic port is left to publish"))?,
-            };
+    let needs_number =
+        |port: &&mut PortConfig| port.published_port == 0 && port.publish_mode() == PublishMode::Ingress;
+    let without_published_port = |existing: &PortConfig| PortConfig {
+        published_port: 0,
+        ..existing.clone()
+    };
+    let mut ports = requested.to_vec();
+    // Existing ports go first, so that a new port cannot take one of their numbers.
+    for port in ports.iter_mut().filter(needs_number) {
+        let previous = service.ports.iter().find(|existing| {
+            without_published_port(existing) == *port
+                && used.insert((existing.protocol, existing.published_port))
+        });
+        if let Some(previous) = previous {
+            port.published_port = previous.published_port;
         }
-        ports.push(port);
+    }
+    for port in ports.iter_mut().filter(needs_number) {
+        port.published_port = ipam::take_port(&mut used, port.protocol)
+            .ok_or_else(|| failed_precondition("no dynamic port is left to publish"))?;
     }
     Ok(ports)
 }

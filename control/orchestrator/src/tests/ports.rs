@@ -1,5 +1,5 @@
-//! Tests the swarm's limit on published ports. Also tests client affinity, which sends a client to the same
-//! task every time.
+//! Tests dynamic ports and the swarm's limit on published ports. Also tests client affinity, which sends a
+//! client to the same task every time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -29,6 +29,25 @@ fn range(name: &str, protocol: Protocol, numbers: Range<u32>) -> ServiceSpec {
 fn change(world: &mut World, spec: ServiceSpec) -> Result<(), String> {
     let change = update(world, spec);
     try_apply(world, change)
+}
+
+#[test]
+fn dynamic_port_keeps_its_number_when_another_is_listed_first() {
+    let dynamic = |targets: &[u32]| {
+        let mut spec = service_spec("web", 1);
+        let ports = targets.iter().map(|target| PortConfig {
+            target_port: *target,
+            ..Default::default()
+        });
+        spec.endpoint.get_or_insert_default().ports = ports.collect();
+        spec
+    };
+    let mut world = swarm();
+    try_apply(&mut world, create(dynamic(&[80]))).unwrap();
+    change(&mut world, dynamic(&[443, 80])).unwrap();
+    let ports = world.state.services["web"].ports.iter();
+    let ports: Vec<(u32, u32)> = ports.map(|p| (p.target_port, p.published_port)).collect();
+    assert_eq!(ports, [(443, 30_001), (80, 30_000)]);
 }
 
 #[test]
