@@ -6,9 +6,9 @@ use super::lex::TemplateError;
 use super::parse::{Command, Node, Operand, Pipeline, Term};
 use super::value::{MAX_OUTPUT, Value};
 
-/// The maximum number of syntax tree nodes that one expansion visits. The limit is needed because managers
-/// expand user-supplied templates.
-const MAX_STEPS: usize = 20_000;
+/// The maximum number of syntax tree nodes and operands that one expansion visits. The limit is needed
+/// because managers expand user-supplied templates.
+const MAX_STEPS: usize = 50_000;
 /// The maximum total size of all values in one expansion, in bytes. This bounds memory use and copying time.
 const MAX_COPIED: usize = 8 * MAX_OUTPUT;
 
@@ -52,13 +52,18 @@ impl Executor<'_> {
         }
     }
 
+    fn step(&mut self) -> Result<(), TemplateError> {
+        self.steps += 1;
+        if self.steps > MAX_STEPS || self.out.len() > MAX_OUTPUT {
+            return Err(self.fail(0, &(0..0), "the template does not come to an end"));
+        }
+        Ok(())
+    }
+
     fn list(&mut self, nodes: &[Node], dot: &Value) -> Result<(), TemplateError> {
         let outer_len = self.variables.len();
         for node in nodes {
-            self.steps += 1;
-            if self.steps > MAX_STEPS || self.out.len() > MAX_OUTPUT {
-                return Err(self.fail(0, &(0..0), "the template does not come to an end"));
-            }
+            self.step()?;
             self.node(node, dot)?;
         }
         self.variables.truncate(outer_len);
@@ -169,7 +174,7 @@ impl Executor<'_> {
         &mut self,
         command: &Command,
         dot: &Value,
-        piped: Option<Value>,
+        mut piped: Option<Value>,
     ) -> Result<Value, TemplateError> {
         let first = &command.operands[0];
         let Term::Function(name) = &first.base else {
@@ -197,6 +202,7 @@ impl Executor<'_> {
             };
             arguments.push(value);
             if short_circuits {
+                piped = None;
                 break;
             }
         }
@@ -214,8 +220,9 @@ impl Executor<'_> {
                 let variable = variable.ok_or_else(|| {
                     self.fail(operand.at, &operand.source, format!("undefined variable: {name}"))
                 });
-                let value = variable?.1.clone();
-                return self.fields(operand, &value);
+                // Copy only the field. The variable may be much larger.
+                let value = self.resolve_fields(operand, &variable?.1)?;
+                return self.count(operand, value);
             }
             Term::Function(name) => {
                 let value = call(name, Vec::new(), self.functions);
@@ -229,10 +236,15 @@ impl Executor<'_> {
         self.fields(operand, &value)
     }
 
-    /// Resolves the operand's fields, and counts the result against the size limits. Every operand and every
-    /// function result passes through here.
+    /// Resolves the operand's fields, and counts the result against the limits.
     fn fields(&mut self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let value = self.resolve_fields(operand, value)?;
+        self.count(operand, value)
+    }
+
+    /// Counts a value against the limits. Every operand and every function result passes through here.
+    fn count(&mut self, operand: &Operand, value: Value) -> Result<Value, TemplateError> {
+        self.step()?;
         self.copied += value.size();
         if self.copied > MAX_COPIED || value.size() > MAX_OUTPUT {
             return Err(self.fail(operand.at, &operand.source, "the values are too large"));

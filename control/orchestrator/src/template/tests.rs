@@ -90,6 +90,8 @@ fn output_matches_go() {
         ),
         ("{{if and .Service.Name (not .Service.ID)}}yes{{end}}", "yes"),
         ("{{or .Service.ID \"none\"}}", "none"),
+        (r#"{{"piped" | or "x"}} {{"piped" | or ""}}"#, "x piped"),
+        (r#"{{"piped" | and 0}} {{"piped" | and 1}}"#, "0 piped"),
         (
             "{{with .Service.Labels.a}}[{{.}}]{{end}}{{with .Service.Labels.empty}}x{{else}}-{{end}}",
             "[1]-",
@@ -180,6 +182,15 @@ fn runaway_templates_are_aborted() {
     assert!(expanded(&deep, None).is_err());
     let blocks = "{{if true}}".repeat(10_000) + &"{{end}}".repeat(10_000);
     assert!(expanded(&blocks, None).is_err());
+}
+
+#[test]
+fn operands_count_as_steps() {
+    // The action runs 243 times.
+    let action = format!("{{{{and{}}}}}", " 1".repeat(300));
+    let text = "{{range $.Service.Labels}}".repeat(5) + action.as_str() + &"{{end}}".repeat(5);
+    let error = expanded(&text, None).unwrap_err();
+    assert!(error.ends_with("does not come to an end"), "{error}");
 }
 
 #[test]
