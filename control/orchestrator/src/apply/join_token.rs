@@ -16,7 +16,7 @@ use crate::state::ClusterState;
 const MAX_JOIN_TOKENS: usize = 1000;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateJoinToken) -> ApplyResult {
-    let tokens = valid_tokens(state, at)?;
+    let mut tokens = valid_tokens(state, at);
     if tokens.len() >= MAX_JOIN_TOKENS {
         return Err(failed_precondition(format!(
             "the swarm has {MAX_JOIN_TOKENS} join tokens: remove some first (skep swarm token rm)"
@@ -26,16 +26,18 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateJoinToken) -
         created_at: at.now,
         ..c.token.clone()
     });
+    store(state, tokens);
     Ok(Applied::default())
 }
 
 pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveJoinToken) -> ApplyResult {
-    let tokens = valid_tokens(state, at)?;
+    let mut tokens = valid_tokens(state, at);
     let before = tokens.len();
     tokens.retain(|token| token.id != c.id);
     if tokens.len() == before {
         return Err(not_found("join token", &c.id));
     }
+    store(state, tokens);
     Ok(Applied::default())
 }
 
@@ -45,7 +47,7 @@ pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &JoinTokenId) -> 
     if id.is_empty() {
         return Ok(());
     }
-    let tokens = valid_tokens(state, at)?;
+    let mut tokens = valid_tokens(state, at);
     let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
         return Err(failed_precondition(
             "the join token has expired or was used up: create a new one with skep swarm token",
@@ -54,15 +56,20 @@ pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &JoinTokenId) -> 
     if let Some(left) = &mut token.uses_left {
         *left -= 1;
     }
+    store(state, tokens);
     Ok(())
 }
 
-/// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record
-/// stays the same, so token changes never conflict with a user's update.
-fn valid_tokens(state: &mut ClusterState, at: ApplyContext) -> Result<&mut Vec<JoinToken>, Rejection> {
-    let cluster = state.cluster.as_mut();
-    let cluster = cluster.ok_or_else(|| failed_precondition("the swarm is not initialized"))?;
-    let tokens = &mut Arc::make_mut(cluster).join_tokens;
-    tokens.retain(|token| token.is_valid(at.now));
-    Ok(tokens)
+/// Returns a copy of the tokens, without those that have expired or are used up.
+fn valid_tokens(state: &ClusterState, at: ApplyContext) -> Vec<JoinToken> {
+    let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
+    tokens.filter(|token| token.is_valid(at.now)).cloned().collect()
+}
+
+/// Replaces the tokens. The version of the swarm's record stays the same, so token changes never conflict
+/// with a user's update.
+fn store(state: &mut ClusterState, tokens: Vec<JoinToken>) {
+    if let Some(cluster) = &mut state.cluster {
+        Arc::make_mut(cluster).join_tokens = tokens;
+    }
 }

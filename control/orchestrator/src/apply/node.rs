@@ -164,6 +164,8 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         }
         let node = Arc::make_mut(record);
         if node.id == c.node_id {
+            // The log may end with an unfinished demotion of this node.
+            node.spec.role = Role::Manager as i32;
             node.manager_address.clone_from(&c.manager_address);
         } else {
             node.spec.role = Role::Worker as i32;

@@ -1,4 +1,5 @@
-//! Tests join tokens that expire, and nodes that join but never open a session.
+//! Tests join tokens that expire, nodes that join but never open a session, and the roles after
+//! `--force-new-cluster`.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +75,18 @@ fn token_is_invalid_after_expiry_or_removal() {
     assert!(world.apply(remove("long")).rejection.is_none());
     assert!(world.apply(remove("long")).rejection.is_some());
     assert!(!joins(&mut world, "n4", "long"));
+}
+
+#[test]
+fn refused_command_keeps_expired_tokens() {
+    let mut world = World::new();
+    let end = world.now + SECOND;
+    create_token(&mut world, "t", Some(end), None);
+    world.now = end;
+    assert!(!joins(&mut world, "n1", "t"));
+    let remove = Change::RemoveJoinToken(RemoveJoinToken { id: "t".into() });
+    assert!(world.apply(remove).rejection.is_some());
+    assert_eq!(world.state.cluster.as_ref().unwrap().join_tokens.len(), 1);
 }
 
 #[test]
@@ -173,4 +186,30 @@ fn a_swarm_has_one_address_family_between_its_nodes() {
             .contains("this swarm uses IPv6")
     );
     assert_eq!(join("n2", "192.0.2.2", "2001:db8::2"), None);
+}
+
+#[test]
+fn force_new_cluster_cancels_an_unfinished_demotion() {
+    let mut world = World::new();
+    let mut manager = node("m2");
+    manager.spec.role = Role::Manager as i32;
+    manager.manager_address = "m2:2377".to_string();
+    world.apply(Change::CreateNode(CreateNode { node: manager }));
+    let demote = Change::UpdateNode(UpdateNode {
+        id: "m2".into(),
+        version: world.state.nodes["m2"].meta.version,
+        spec: NodeSpec {
+            role: Role::Worker as i32,
+            ..Default::default()
+        },
+    });
+    assert_eq!(world.apply(demote).rejection, None);
+    let force = Change::ForceNewCluster(ForceNewCluster {
+        node_id: "m2".into(),
+        manager_address: "m2:2377".to_string(),
+        ..Default::default()
+    });
+    assert_eq!(world.apply(force).rejection, None);
+    let roles = ["m1", "m2"].map(|id| world.state.nodes[id].spec.role());
+    assert_eq!(roles, [Role::Worker, Role::Manager]);
 }
