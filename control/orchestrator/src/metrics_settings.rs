@@ -35,7 +35,7 @@ pub fn settings(swarm: &Labels) -> Option<MetricsAssignment> {
 /// # Errors
 /// The address is invalid. The message says why.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    let port = text.trim_start_matches(':').parse::<u16>().ok();
+    let port = text.strip_prefix(':').unwrap_or(text).parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     let address = any.or_else(|| text.parse().ok()).ok_or_else(|| {
         format!("'{text}' is not an address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
@@ -100,6 +100,12 @@ mod tests {
         );
         assert!(parse_listen("7946/tcp").unwrap_err().contains("'7946/tcp'"));
         assert!(parse_listen("0").is_err());
+    }
+
+    #[test]
+    fn an_ipv6_address_is_not_read_as_a_port() {
+        assert_eq!(parse_listen(":9100").unwrap().to_string(), "0.0.0.0:9100");
+        assert!(parse_listen("::1").is_err());
     }
 
     #[test]
