@@ -40,16 +40,18 @@ impl ResourcePool {
     /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind,
     /// or for a named resource.
     pub fn has_enough(&self, requests: &[GenericResource]) -> bool {
+        let totals = total_by_kind(requests);
         requests
             .iter()
             .all(|request| match (self.0.get(&request.kind), &request.name) {
-                (Some(Available::Amount(left)), None) => request.amount <= *left,
+                (Some(Available::Amount(left)), None) => totals[request.kind.as_str()] <= *left,
                 (Some(Available::Names(names)), Some(name)) => names.contains(name),
                 (Some(Available::Names(names)), None) => {
                     let named = requests
                         .iter()
                         .filter(|a| a.kind == request.kind && a.name.is_some());
-                    usize::try_from(request.amount).is_ok_and(|n| n + named.count() <= names.len())
+                    usize::try_from(totals[request.kind.as_str()])
+                        .is_ok_and(|n| n + named.count() <= names.len())
                 }
                 (Some(Available::Amount(_)), Some(_)) | (None, _) => false,
             })
@@ -57,10 +59,11 @@ impl ResourcePool {
 
     /// Whether the specific resources that were assigned to a task are all still free.
     pub fn has(&self, assigned: &[GenericResource]) -> bool {
+        let totals = total_by_kind(assigned);
         assigned
             .iter()
             .all(|resource| match (self.0.get(&resource.kind), &resource.name) {
-                (Some(Available::Amount(left)), None) => resource.amount <= *left,
+                (Some(Available::Amount(left)), None) => totals[resource.kind.as_str()] <= *left,
                 (Some(Available::Names(names)), Some(name)) => names.contains(name),
                 _ => false,
             })
@@ -72,7 +75,6 @@ impl ResourcePool {
     pub fn choose(&self, requests: &[GenericResource]) -> Vec<GenericResource> {
         let mut assigned: Vec<GenericResource> =
             requests.iter().filter(|a| a.name.is_some()).cloned().collect();
-        let named = assigned.clone();
         for request in requests.iter().filter(|a| a.name.is_none()) {
             let kind = &request.kind;
             match self.0.get(kind) {
@@ -80,11 +82,11 @@ impl ResourcePool {
                 Some(Available::Names(names)) => {
                     let count = usize::try_from(request.amount).unwrap_or(0);
                     let is_free = |name: &&String| {
-                        let mut named = named.iter().filter(|n| n.kind == *kind);
+                        let mut named = assigned.iter().filter(|n| n.kind == *kind);
                         !named.any(|n| n.name.as_ref() == Some(*name))
                     };
-                    let left = names.iter().filter(is_free);
-                    assigned.extend(left.take(count).map(|name| GenericResource {
+                    let chosen: Vec<&String> = names.iter().filter(is_free).take(count).collect();
+                    assigned.extend(chosen.into_iter().map(|name| GenericResource {
                         kind: kind.clone(),
                         name: Some(name.clone()),
                         amount: 0,
@@ -107,6 +109,16 @@ impl ResourcePool {
             }
         }
     }
+}
+
+/// Adds up the amounts of each kind, because a task may list a kind more than once.
+fn total_by_kind(resources: &[GenericResource]) -> BTreeMap<&str, i64> {
+    let mut totals = BTreeMap::new();
+    for resource in resources {
+        let total: &mut i64 = totals.entry(resource.kind.as_str()).or_default();
+        *total = total.saturating_add(resource.amount);
+    }
+    totals
 }
 
 #[cfg(test)]
@@ -163,5 +175,19 @@ mod tests {
         assert!(!pool.has(&[named("GPU", "a")]));
         pool.take(&[named("GPU", "a")]);
         assert!(pool.has(&[amount("GPU", 4)]));
+    }
+
+    #[test]
+    fn requests_of_one_kind_add_up() {
+        let twice = [amount("GPU", 1), amount("GPU", 1)];
+        for one in [amount("GPU", 1), named("GPU", "a")] {
+            let pool = ResourcePool::new(&[one]);
+            assert!(!pool.has_enough(&twice));
+            assert!(!pool.has(&twice));
+        }
+        let two = [named("GPU", "a"), named("GPU", "b")];
+        let pool = ResourcePool::new(&two);
+        assert!(pool.has_enough(&twice));
+        assert_eq!(pool.choose(&twice), two);
     }
 }
