@@ -4,7 +4,7 @@
 use skep_model::*;
 
 /// Describes a change that a user requested. Returns `None` for the swarm's internal changes, such as plans
-/// and reports.
+/// and reports. The match has no wildcard, so that each new command must be classified.
 pub fn describe(change: &Change) -> Option<String> {
     let text = match change {
         Change::ImportService(c) => format!("import service {}", c.service.spec.name),
@@ -25,7 +25,42 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::RemoveFloatingIp(c) => format!("remove floating IP {}", c.id),
         Change::UpdateDenyList(c) if *c != UpdateDenyList::default() => "change the deny list".to_string(),
         Change::SetBackupRepository(_) => "set the backup repository".to_string(),
-        _ => return None,
+        Change::SetBackupPassword(_) => "change the backup password".to_string(),
+        Change::SetReplicationInterval(_) => "set the replication interval".to_string(),
+        Change::CreateJoinToken(c) => format!("create join token {}", c.token.id),
+        Change::RemoveJoinToken(c) => format!("remove join token {}", c.id),
+        Change::MoveFloatingIp(c) => format!("move floating IP {}", c.id),
+        Change::RunService(c) => format!("run service {}", c.service_id),
+        Change::RaiseLevel(c) => format!("raise the feature level to {}", c.level),
+        Change::StartMoves(_) => "move volumes".to_string(),
+        Change::CancelMove(c) => format!("cancel volume move {}", c.id),
+        Change::ChooseVolume(c) => format!("choose the data of volume {}", c.id),
+        Change::ImportVolumes(_) => "import volumes".to_string(),
+        Change::ForgetVolume(c) => format!("remove volume {}", c.volume),
+        Change::StartVolumeJob(c) if c.kind() == VolumeJobKind::Restore => {
+            format!("restore volume {}", c.volumes.join(" and "))
+        }
+        Change::InitCluster(_)
+        | Change::ForceNewCluster(_)
+        | Change::FinishRootRotation(_)
+        | Change::RotateProbeKey(_)
+        | Change::CreateNode(_)
+        | Change::ReportNode(_)
+        | Change::PlanTasks(_)
+        | Change::ReportTasks(_)
+        | Change::CreateAttachment(_)
+        | Change::UpdateAttachment(_)
+        | Change::RankFloatingIps(_)
+        | Change::ExpireContents(_)
+        | Change::UpdateDenyList(_)
+        | Change::ReportMove(_)
+        | Change::ReportVolumes(_)
+        | Change::StartVolumeJob(_)
+        | Change::CancelVolumeJob(_)
+        | Change::ReportVolumeJob(_)
+        | Change::PlanReplication(_)
+        | Change::ReportReplication(_)
+        | Change::ReportLease(_) => return None,
     };
     Some(text)
 }
@@ -73,5 +108,19 @@ mod tests {
             "create network a, create network b"
         );
         assert_eq!(summarize([own].iter(), 2), "no requested change");
+    }
+
+    #[test]
+    fn tokens_moves_and_manual_runs_are_user_changes() {
+        for change in [
+            Change::RemoveJoinToken(RemoveJoinToken::default()),
+            Change::MoveFloatingIp(MoveFloatingIp::default()),
+            Change::StartMoves(StartMoves::default()),
+            Change::ChooseVolume(ChooseVolume::default()),
+            Change::RunService(RunService::default()),
+        ] {
+            assert!(describe(&change).is_some());
+        }
+        assert_eq!(describe(&Change::StartVolumeJob(VolumeJob::default())), None);
     }
 }
