@@ -1,20 +1,20 @@
 //! Parses durations in Go's format, such as `1m30s`, for labels, commands and filters.
 
-use crate::Nanos;
+use crate::{Nanos, SECOND};
 
 /// The units of Go's `time.ParseDuration`, in nanoseconds.
-const GO_UNITS: &[(&str, f64)] = &[
-    ("ns", 1.0),
-    ("us", 1e3),
-    ("µs", 1e3),
-    ("μs", 1e3),
-    ("ms", 1e6),
-    ("s", 1e9),
-    ("m", 60e9),
-    ("h", 3600e9),
+const GO_UNITS: &[(&str, Nanos)] = &[
+    ("ns", 1),
+    ("us", 1_000),
+    ("µs", 1_000),
+    ("μs", 1_000),
+    ("ms", 1_000_000),
+    ("s", SECOND),
+    ("m", 60 * SECOND),
+    ("h", 3600 * SECOND),
 ];
 /// The units that Skep's commands and labels accept in addition to Go's. A day has 24 hours.
-const EXTRA_UNITS: &[(&str, f64)] = &[("min", 60e9), ("d", 86_400e9)];
+const EXTRA_UNITS: &[(&str, Nanos)] = &[("min", 60 * SECOND), ("d", 86_400 * SECOND)];
 
 /// Parses a duration. Returns `None` if the text is not a duration or is negative.
 pub fn parse(text: &str) -> Option<Nanos> {
@@ -26,11 +26,11 @@ pub fn parse_go(text: &str) -> Option<Nanos> {
     parse_with(text, &[])
 }
 
-fn parse_with(text: &str, extra_units: &[(&str, f64)]) -> Option<Nanos> {
+fn parse_with(text: &str, extra_units: &[(&str, Nanos)]) -> Option<Nanos> {
     if text == "0" {
         return Some(0);
     }
-    let mut total = 0.0;
+    let mut total: Nanos = 0;
     let mut rest = text;
     while !rest.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -41,11 +41,25 @@ fn parse_with(text: &str, extra_units: &[(&str, f64)]) -> Option<Nanos> {
             .iter()
             .chain(extra_units)
             .find(|(name, _)| *name == unit)?;
-        total += number.parse::<f64>().ok()? * nanos;
+        total = total.checked_add(multiply(number, *nanos)?)?;
         rest = tail;
     }
-    let fits = !text.is_empty() && total < Nanos::MAX as f64;
-    fits.then_some(total as Nanos)
+    (!text.is_empty()).then_some(total)
+}
+
+/// Multiplies a decimal number by a unit, and rounds down. Uses integers, because floats would make `4.1m`
+/// one nanosecond too short.
+fn multiply(number: &str, unit: Nanos) -> Option<Nanos> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let whole: Nanos = match whole {
+        "" if !fraction.is_empty() => 0,
+        _ => whole.parse().ok()?,
+    };
+    let mut fraction_nanos = 0;
+    for digit in fraction.chars().rev() {
+        fraction_nanos = (fraction_nanos + Nanos::from(digit.to_digit(10)?) * unit) / 10;
+    }
+    whole.checked_mul(unit)?.checked_add(fraction_nanos)
 }
 
 #[cfg(test)]
@@ -59,6 +73,9 @@ mod tests {
             ("30s", 30_000_000_000),
             ("1m30s", 90_000_000_000),
             ("1.5h", 5_400_000_000_000),
+            ("4.1m", 246_000_000_000),
+            (".25s", 250_000_000),
+            ("1.s", 1_000_000_000),
             ("250ms", 250_000_000),
             ("10us", 10_000),
             ("7ns", 7),
@@ -67,7 +84,7 @@ mod tests {
             assert_eq!(parse(text), Some(nanos), "{text}");
             assert_eq!(parse_go(text), Some(nanos), "{text}");
         }
-        for bad in ["", "5", "s", "-1s", "1d", "1m 2s", "1..5s", "999999999h"] {
+        for bad in ["", "5", "s", ".s", "-1s", "1d", "1m 2s", "1..5s", "999999999h"] {
             assert_eq!(parse_go(bad), None, "{bad}");
         }
     }
