@@ -124,7 +124,7 @@ pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a
         .map(|network| &**network)
         .filter(|network| !network.spec.is_node_local())
         .collect();
-    let hint = NETWORK_LABELS.iter().find_map(|label| spec.labels.get(*label));
+    let hint = NETWORK_LABELS.iter().find_map(|key| label(&spec.labels, key));
     let stack = stack_of(spec);
     let matches_hint = |network: &&&Network| {
         let name = &network.spec.name;

@@ -216,6 +216,14 @@ fn router_label_implies_enable_only_if_gateway_allows() {
 }
 
 #[test]
+fn network_label_ignores_case() {
+    let state = &mut swarm();
+    let labels = [ROUTER, ("Traefik.Swarm.Network", "public")];
+    add(state, "web", &["back", "public"], &labels);
+    assert_eq!(Vec::from_iter(required_networks(state)), ["public"]);
+}
+
+#[test]
 fn host_route_never_targets_the_routing_mesh() {
     let state = &mut swarm();
     add(state, "plex", &[HOST], &[("skep.http.port", "80")]);
