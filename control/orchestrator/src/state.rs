@@ -102,6 +102,28 @@ impl ClusterState {
         self.networks.marked(By::Ingress).next()
     }
 
+    /// The networks that a new task of the service joins, without addresses.
+    pub(crate) fn task_networks(&self, service: &Service) -> Vec<NetworkAttachment> {
+        let ingress = self.ingress().filter(|_| uses_ingress(&service.ports));
+        let ingress = ingress.map(|n| NetworkAttachment {
+            network_id: n.id.clone(),
+            ..Default::default()
+        });
+        let requested = networks_of(&service.spec).iter().map(|n| NetworkAttachment {
+            network_id: n.target.clone(),
+            addresses: Vec::new(),
+            aliases: n.aliases.clone(),
+        });
+        ingress.into_iter().chain(requested).collect()
+    }
+
+    /// Returns the swarm's default log driver, or `None` if the service specifies a log driver.
+    pub(crate) fn default_log_driver(&self, service: &Service) -> Option<Driver> {
+        let cluster = self.cluster.as_ref()?;
+        let driver = cluster.spec.task_defaults.log_driver.clone();
+        driver.filter(|_| service.spec.task.log_driver.is_none())
+    }
+
     /// Whether the node exists and is not known to be down.
     pub fn may_run(&self, node_id: &NodeId) -> bool {
         self.nodes

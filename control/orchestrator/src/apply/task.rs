@@ -192,16 +192,6 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
     } else {
         TaskState::Running
     };
-    let ingress = state.ingress().filter(|_| uses_ingress(&service.ports));
-    let ingress = ingress.map(|n| NetworkAttachment {
-        network_id: n.id.clone(),
-        ..Default::default()
-    });
-    let requested = networks_of(&service.spec).iter().map(|n| NetworkAttachment {
-        network_id: n.target.clone(),
-        addresses: Vec::new(),
-        aliases: n.aliases.clone(),
-    });
     let mut task = Task {
         id: step.id.clone(),
         meta: at.new_meta(),
@@ -219,7 +209,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
         spec_version: service.spec_version,
         desired_state: desired as i32,
         status: new_status(at, TaskState::New, MESSAGE_CREATED),
-        networks: ingress.into_iter().chain(requested).collect(),
+        networks: state.task_networks(&service),
         ports: service.ports.clone(),
         endpoint: service.spec.endpoint.clone(),
         start_not_before: step.start_not_before,
@@ -230,7 +220,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
             .cloned()
             .unwrap_or_default(),
         is_rebalance: step.is_rebalance,
-        default_log_driver: default_log_driver(state, &service),
+        default_log_driver: state.default_log_driver(&service),
         update: match service.update_progress {
             Some(progress) if step.by_update => progress.number,
             _ => 0,
@@ -246,13 +236,6 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
     bind::on_created(state, &mut task);
     state.tasks.insert(step.id.clone(), Arc::new(task));
     allocate(state, at, &step.id, &mut context.addresses);
-}
-
-/// Returns the swarm's default log driver, or `None` if the service specifies a log driver.
-fn default_log_driver(state: &ClusterState, service: &Service) -> Option<Driver> {
-    let cluster = state.cluster.as_ref()?;
-    let driver = cluster.spec.task_defaults.log_driver.clone();
-    driver.filter(|_| service.spec.task.log_driver.is_none())
 }
 
 fn new_status(at: ApplyContext, state: TaskState, message: &str) -> TaskStatus {

@@ -420,3 +420,34 @@ fn a_task_that_has_never_had_a_node_follows_all_of_its_volumes() {
     assert_eq!(sim.world.state.volume_moves["m0"].volumes, ["a", "b"]);
     assert_eq!(sim.hosts["n2"].running.len(), 2);
 }
+
+/// Runs the script, and then asks to move the volume `data` from `n1` to `n2`. Returns the last line of the
+/// transcript.
+fn refusal_after(script: &str) -> String {
+    let script = format!("{script};move start a data n1 n2").replace(';', "\n");
+    let transcript = super::script::run(&script);
+    transcript.lines().last().unwrap().trim().to_string()
+}
+
+#[test]
+fn target_needs_generic_resources_for_all_tasks() {
+    let setup =
+        "node add n1 --generic GPU=2;service create db --volume data --replicas 2 --generic GPU=1;settle";
+    for gpus in ["GPU=1", "GPU=a"] {
+        assert_eq!(
+            refusal_after(&format!("{setup};node add n2 --generic {gpus}")),
+            "n2 cannot run service db: the task reserves GPU, and the node has too few left"
+        );
+    }
+}
+
+#[test]
+fn isolated_target_is_refused_if_a_task_needs_an_overlay() {
+    for option in ["--network app", "--publish 80:80"] {
+        let setup = format!("node add n1;network add app;service create db --volume data {option};settle");
+        assert_eq!(
+            refusal_after(&format!("{setup};node add n2;node cut-off n2")),
+            "n2 cannot run service db: overlay networks do not work between it and most other nodes"
+        );
+    }
+}

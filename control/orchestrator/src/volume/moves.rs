@@ -304,7 +304,7 @@ impl MoveGroup<'_> {
         }
         let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
         let mut capacity = node_info::NodeInfo::new(state, &to.id)?;
-        before.iter().for_each(|task| capacity.add(task, &[]));
+        before.iter().for_each(|task| reserve(&mut capacity, task));
         let has_not_reported = to.state() == NodeState::Unknown
             && to.message.is_empty()
             && to.spec.availability() == Availability::Active;
@@ -324,7 +324,7 @@ impl MoveGroup<'_> {
                     task.service.name
                 ));
             }
-            capacity.add(task, &[]);
+            reserve(&mut capacity, task);
         }
         None
     }
@@ -343,13 +343,21 @@ impl MoveGroup<'_> {
                 service: task.service.clone(),
                 slot: task.slot,
                 spec: service.spec.task.clone(),
+                networks: self.state.task_networks(service),
                 ports: service.ports.clone(),
+                default_log_driver: self.state.default_log_driver(service),
                 volume_node: to.id.clone(),
                 ..Task::default()
             })
         };
         slots.into_values().filter_map(successor).collect()
     }
+}
+
+/// Subtracts from the node's capacity what the scheduler would give the task.
+fn reserve(capacity: &mut node_info::NodeInfo, task: &Task) {
+    let generic = capacity.generic.choose(node_info::reserved_generic(&task.spec));
+    capacity.add(task, &generic);
 }
 
 /// Suggests the label `skep.volume.unpin` if the node is excluded only by constraints that pin the task to
