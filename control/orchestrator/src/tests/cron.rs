@@ -116,3 +116,36 @@ fn jobs_are_started_by_the_swarm_or_by_swarm_cronjob() {
     let refused = world.apply(create()).rejection.unwrap();
     assert!(refused.message.contains("skep cron off"), "{refused:?}");
 }
+
+/// Starts a run of a global job on `n1` and `n2`, and then runs the script. Returns the run's history entry.
+fn global_run_after(restart: &str, script: &str) -> String {
+    let create = format!("service create each --global-job --cron 0_0_1_1_* --restart {restart}");
+    let script =
+        format!("node add n1;node add n2;{create};service run each;settle;{script};settle;show runs");
+    let transcript = super::script::run(&script.replace(';', "\n"));
+    transcript.lines().last().unwrap().to_string()
+}
+
+#[test]
+fn global_run_fails_if_a_task_is_lost_with_its_node() {
+    for (restart, script) in [
+        ("none", "task each.n1 complete;node down n2"),
+        ("on-failure", "node down n2;settle;task each.n1 complete"),
+        ("none", "node down n1;node down n2"),
+    ] {
+        let run = global_run_after(restart, script);
+        assert!(run.ends_with("its node was lost"), "{script}: {run}");
+    }
+}
+
+#[test]
+fn global_run_completes_if_no_work_is_lost() {
+    for script in [
+        "task each.n1 complete;task each.n2 complete;node down n1;node down n2",
+        "node down n1;node down n2;settle;node up n1;node up n2;settle;\
+         task each.n1 complete;task each.n2 complete",
+    ] {
+        let run = global_run_after("on-failure", script);
+        assert!(run.ends_with(RunState::Complete.as_str()), "{script}: {run}");
+    }
+}

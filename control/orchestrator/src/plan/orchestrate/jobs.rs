@@ -41,7 +41,7 @@ impl JobRun<'_> {
 #[derive(Default)]
 pub struct Progress<'a> {
     pub is_over: bool,
-    /// Tasks that failed and will not be restarted.
+    /// Tasks that failed and will not be restarted, or that wait for a lost node.
     pub failed: Vec<&'a Task>,
 }
 
@@ -141,6 +141,9 @@ pub fn reconcile_replicated<'a>(
 /// Plans a global job. Every node that meets the constraints must complete one task, even if the node
 /// qualifies only later. The run is over when no node still needs a task, and at least one node has had a
 /// task.
+///
+/// An unfinished task on a lost node counts as failed. If the restart policy allows, it starts again when the
+/// node returns. The run waits for that only if all its nodes are in this state.
 pub fn reconcile_global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
@@ -166,6 +169,13 @@ pub fn reconcile_global<'a>(
         let slot = current_run_tasks(round, job_run, slot);
         if restart::is_lost(Some(node)) {
             shut_down(round, &slot);
+            let state = slot_state(round, &slot);
+            if !matches!(state, JobSlotState::Completed) {
+                failed.extend(slot.last().copied());
+            }
+            if matches!(state, JobSlotState::Completed | JobSlotState::Failed(_)) {
+                taken.insert(*key);
+            }
             continue;
         }
         match slot_state(round, &slot) {
