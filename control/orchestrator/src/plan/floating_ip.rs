@@ -182,7 +182,8 @@ impl Ranking<'_> {
 ///
 /// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is
 /// ready. Without that majority, this manager may itself be cut off, and the unreachable observers may have
-/// granted the lease to another node.
+/// granted the lease to another node. No observer is added while most of the current ones are unreachable,
+/// because the new observers could form a second majority without them.
 fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes
@@ -193,12 +194,13 @@ fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
     let is_current = |(node, _): &(u32, bool)| current.contains(node);
     let (present, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_current);
     let (alive, unreachable): (Vec<_>, Vec<_>) = present.into_iter().partition(|(_, ready)| *ready);
+    let may_add = alive.len() >= unreachable.len();
     let retained = if alive.len() > unreachable.len() {
         Vec::new()
     } else {
         unreachable
     };
-    let new = others.into_iter().filter(|(_, ready)| *ready);
+    let new = others.into_iter().filter(|(_, ready)| may_add && *ready);
     let mut observers: Vec<u32> = alive
         .into_iter()
         .chain(retained)

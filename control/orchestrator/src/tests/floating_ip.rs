@@ -81,6 +81,25 @@ fn live_nodes(world: &World) -> Vec<String> {
         .collect()
 }
 
+#[test]
+fn no_observer_is_added_while_most_are_unreachable() {
+    let mut world = swarm(2, 1);
+    let observers = |world: &World| world.state.floating_ips["a00"].observers.clone();
+    let before = observers(&world);
+    for id in ["n00", "n01"] {
+        set_state(&mut world, id, NodeState::Down);
+    }
+    for id in ["n02", "n03"] {
+        world.apply(Change::CreateNode(CreateNode { node: node(id) }));
+    }
+    world.plan();
+    assert_eq!(observers(&world), before);
+
+    set_state(&mut world, "n00", NodeState::Ready);
+    world.plan();
+    assert_ne!(observers(&world), before);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
