@@ -8,6 +8,7 @@ mod cron;
 mod deny_list;
 mod drain;
 mod encryption;
+mod explanations;
 mod extreme_values;
 mod feature_level;
 mod floating_ip;

@@ -185,7 +185,7 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
             let mut failed = BTreeMap::from([(filter, 1)]);
             let others = round.state.nodes.len() - 1;
             if others > 0 && !task.preassigned {
-                failed.insert(Filter::Volume, others);
+                failed.insert(filter::pin_filter(round.state, task, pin), others);
             }
             explain(round, task, filter::explain(&failed, [info.node]));
         }

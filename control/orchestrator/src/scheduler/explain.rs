@@ -3,7 +3,7 @@
 
 use skep_model::*;
 
-use super::filter::{Filter, TaskFilters};
+use super::filter::{Filter, TaskFilters, pin_filter};
 use super::node_info::{NodeInfo, host_ports, node_infos, reserved, reserved_generic};
 use crate::constraint;
 use crate::failure_tracker::FailureTracker;
@@ -50,7 +50,7 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
         .map(|info| NodeExplanation {
             node: node_name(info.node).to_string(),
             reasons: match pin.filter(|pin| *pin != info.node.id) {
-                Some(pin) => vec![data_is_elsewhere(state, pin)],
+                Some(pin) => vec![pinned_elsewhere(state, task, pin)],
                 None => filters
                     .failed_filters(info)
                     .map(|filter| explain_filter(state, task, info, filter))
@@ -62,8 +62,14 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
     explanations
 }
 
-fn data_is_elsewhere(state: &ClusterState, pin: &NodeId) -> Reason {
+fn pinned_elsewhere(state: &ClusterState, task: &Task, pin: &NodeId) -> Reason {
     let name = state.name_of_node(pin);
+    if pin_filter(state, task, pin) == Filter::Import {
+        return reason(
+            format!("the task must first start on {name}, where it ran in Docker Swarm"),
+            format!("let the task run on {name}, or give the service the label {AFFINITY_LABEL}=false"),
+        );
+    }
     let advice = match state.may_run(pin) {
         true => format!("let the task run on {name}, take the data along with 'skep volume move'"),
         false => format!("bring {name} back"),
@@ -139,6 +145,7 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
             }
         }
         Filter::Volume => reason("it lacks the data of the task's local volumes", ""),
+        Filter::Import => reason("the task ran on another node in Docker Swarm", ""),
     }
 }
 
@@ -172,14 +179,14 @@ fn missing_resources(task: &Task, info: &NodeInfo) -> String {
     let cpus = |nano: i64| format!("{:.2}", nano.max(0) as f64 / 1e9);
     let mebibytes = |bytes: i64| bytes.max(0) >> 20;
     let mut texts = Vec::new();
-    if nano_cpus > info.nano_cpus {
+    if nano_cpus != 0 && nano_cpus > info.nano_cpus {
         texts.push(format!(
             "the task reserves {} CPUs, and the node has {} left",
             cpus(nano_cpus),
             cpus(info.nano_cpus)
         ));
     }
-    if memory > info.memory {
+    if memory != 0 && memory > info.memory {
         texts.push(format!(
             "the task reserves {} MiB, and the node has {} left",
             mebibytes(memory),

@@ -35,9 +35,11 @@ pub enum Filter {
     Move,
     /// Another node has the data of the task's local volumes.
     Volume,
+    /// The task was imported from Docker Swarm, and must start on another node.
+    Import,
 }
 
-/// The filters that are checked for each node. `Volume` is left out, because it depends only on the task.
+/// The filters that are checked for each node. `Volume` and `Import` depend only on the task.
 const NODE_FILTERS: [Filter; 9] = [
     Filter::Ready,
     Filter::Connectivity,
@@ -69,6 +71,7 @@ impl Filter {
             Filter::MaxReplicas => "max replicas per node limit exceed".to_string(),
             Filter::Move => on("a local volume is moving or cannot be placed"),
             Filter::Volume => on("no data of the task's local volumes"),
+            Filter::Import => on("first start after the migration not allowed"),
         }
     }
 }
@@ -95,6 +98,16 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
     }
     let texts: Vec<String> = reasons.into_iter().map(|(f, n)| f.explain(n)).collect();
     format!("no suitable node ({})", texts.join("; "))
+}
+
+/// The filter that keeps a task off all nodes but `pin`. If both apply, volumes take precedence, because they
+/// outlast the pin of an import.
+pub fn pin_filter(state: &ClusterState, task: &Task, pin: &NodeId) -> Filter {
+    let is_imported = imported_services::pinned_node(state, task) == Some(pin);
+    match is_imported && local_volumes::task_volumes(state, task).is_empty() {
+        true => Filter::Import,
+        false => Filter::Volume,
+    }
 }
 
 pub struct TaskFilters<'a> {
@@ -256,8 +269,8 @@ impl<'a> TaskFilters<'a> {
                 max_replicas == 0 || (info.service_tasks(self.service_id) as u64) < max_replicas
             }
             Filter::Move => self.exclusion_reason(&node.id).is_none(),
-            // This filter depends on the task, not on the node: see [`TaskFilters::pinned_node`].
-            Filter::Volume => true,
+            // These filters depend on the task, not on the node: see [`TaskFilters::pinned_node`].
+            Filter::Volume | Filter::Import => true,
         }
     }
 
