@@ -133,7 +133,7 @@ impl<H: Host> Watchdog<'_, H> {
                     .retain(|id, _| config.leases.contains_key(id));
                 for (id, lease) in &config.leases {
                     match self.host.find_freezer_files(lease).await {
-                        Ok(found) => drop(self.freezer_files.borrow_mut().insert(id.clone(), found)),
+                        Ok(found) => self.update_freezer_files(id, found, self.host.now()?),
                         Err(error) if !is_fresh => log_error(&error),
                         Err(_) => {}
                     }
@@ -149,7 +149,24 @@ impl<H: Host> Watchdog<'_, H> {
         }
     }
 
-    /// Renews the leases and applies their verdicts. Returns when no lease is left.
+    /// Stores the discovered containers of a lease. A fenced container is never forgotten, because it would
+    /// then be thawed. Discovery omits a container that a user has paused.
+    fn update_freezer_files(&self, id: &LeaseId, mut found: Vec<PathBuf>, now: Duration) {
+        let clients = self.clients.borrow();
+        let mut freezer_files = self.freezer_files.borrow_mut();
+        let known = freezer_files.entry(id.clone()).or_default();
+        if clients
+            .get(id)
+            .is_some_and(|client| client.verdict(now) != Verdict::Run)
+        {
+            found.retain(|freezer_file| !known.contains(freezer_file));
+            known.extend(found);
+        } else {
+            *known = found;
+        }
+    }
+
+    /// Renews the leases and applies their verdicts. Returns when no lease is left, and nothing is frozen.
     async fn enforce(&self, mut state: WatchdogState) -> anyhow::Result<()> {
         let mut ticks = interval(TICK_INTERVAL);
         let mut packet = [0; MAX_PACKET_BYTES];
@@ -160,7 +177,7 @@ impl<H: Host> Watchdog<'_, H> {
                 Ok(length) = self.host.receive(&mut packet) => self.handle_response(&packet[..length], self.host.now()?),
             }
             self.apply_verdicts(&mut state, self.host.now()?);
-            if self.clients.borrow().is_empty() {
+            if self.clients.borrow().is_empty() && state.frozen.is_empty() {
                 return Ok(());
             }
         }
@@ -209,7 +226,7 @@ impl<H: Host> Watchdog<'_, H> {
                 .cloned()
                 .collect()
         };
-        let frozen = files_with_verdict(Verdict::Freeze);
+        let mut frozen = files_with_verdict(Verdict::Freeze);
         let to_kill = files_with_verdict(Verdict::Kill);
         let expiring = clients.iter().filter(|(_, client)| client.is_expiring(now));
         let expiring = expiring
@@ -233,12 +250,13 @@ impl<H: Host> Watchdog<'_, H> {
             .map(|freezer_file| freezer::set_frozen(freezer_file, true))
             .collect();
         results.extend(to_kill.iter().map(|freezer_file| freezer::kill(freezer_file)));
-        results.extend(
-            state
-                .frozen
-                .difference(&frozen)
-                .map(|freezer_file| freezer::set_frozen(freezer_file, false)),
-        );
+        for freezer_file in &state.frozen - &frozen {
+            if let Err(error) = freezer::set_frozen(&freezer_file, false) {
+                results.push(Err(error));
+                // The container is still frozen, so the next tick tries again.
+                frozen.insert(freezer_file);
+            }
+        }
         results
             .into_iter()
             .filter_map(Result::err)

@@ -17,6 +17,8 @@ struct Scripted {
     dir: TempDir,
     key: String,
     response: RefCell<Option<Vec<u8>>>,
+    /// If set, Docker never hangs, and a user pauses the container at this second.
+    paused_at: Option<u64>,
 }
 
 impl Scripted {
@@ -32,6 +34,7 @@ impl Scripted {
             dir: tempfile::tempdir().unwrap(),
             key: key_for(&lease.assignment.terms, &"witness".into()),
             response: RefCell::default(),
+            paused_at: None,
         };
         let mut config = WatchdogConfig::for_current_version(Path::new(""));
         config
@@ -85,10 +88,12 @@ impl Host for Scripted {
     }
 
     async fn find_freezer_files(&self, _: &LeaseConfig) -> anyhow::Result<Vec<PathBuf>> {
-        if self.log.elapsed().as_secs() >= 10 {
-            std::future::pending::<()>().await;
+        let second = self.log.elapsed().as_secs();
+        match self.paused_at {
+            Some(paused_at) if second >= paused_at => Ok(Vec::new()),
+            None if second >= 10 => std::future::pending().await,
+            _ => Ok(vec![self.freezer()]),
         }
-        Ok(vec![self.freezer()])
     }
 }
 
@@ -118,4 +123,33 @@ async fn a_restarted_watchdog_freezes_at_once_and_thaws_when_the_lease_is_remove
     };
     assert_eq!(host.play(script).await, "21 exit");
     assert!(!host.is_frozen_at(30).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_thaw_is_retried_before_the_watchdog_exits() {
+    let host = Scripted::new();
+    let script = async {
+        assert!(host.is_frozen_at(60).await);
+        // A directory cannot be opened for writing.
+        fs::remove_file(host.freezer()).unwrap();
+        fs::create_dir(host.freezer()).unwrap();
+        host.files().write_config(&WatchdogConfig::default()).unwrap();
+        host.log.at(62).await;
+        fs::remove_dir(host.freezer()).unwrap();
+        fs::write(host.freezer(), "1").unwrap();
+        host.log.at(70).await;
+    };
+    assert_eq!(host.play(script).await, "62 exit");
+    assert!(!host.is_frozen_at(70).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fenced_container_stays_frozen_when_a_user_pauses_it() {
+    let mut host = Scripted::new();
+    host.paused_at = Some(65);
+    let script = async {
+        assert!(host.is_frozen_at(64).await);
+        assert!(host.is_frozen_at(70).await);
+    };
+    assert_eq!(host.play(script).await, "");
 }
