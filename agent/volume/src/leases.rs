@@ -14,7 +14,6 @@ mod supervisor;
 pub mod watchdog;
 mod witness_server;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
@@ -22,7 +21,7 @@ use parking_lot::Mutex;
 use skep_common::FileContext;
 use skep_common::blocking::in_place;
 use skep_model::desired_state::DesiredState;
-use skep_model::{LeaseAssignment, ReportLease};
+use skep_model::{Assignments, LeaseAssignment, ReportLease};
 use tokio::process::Child;
 
 use crate::context::NodeContext;
@@ -81,47 +80,61 @@ async fn update_config(
         leases: old.leases.clone(),
         ..WatchdogConfig::for_current_version(context.engine.socket())
     };
+    let mut result = Ok(());
     if desired.complete {
-        new.leases = BTreeMap::new();
-        for (id, assignment) in desired
-            .assignments
-            .leases
-            .iter()
-            .filter(|(_, assignment)| !assignment.is_witness())
-        {
-            let assignment = LeaseAssignment {
-                is_reported: false,
-                ..assignment.clone()
-            };
-            let same = old
-                .leases
-                .get(id)
-                .filter(|lease| lease.assignment.terms.volumes == assignment.terms.volumes);
-            let dirs = match same {
-                Some(lease) => Some(lease.dirs.clone()),
-                None => volume_dirs(&Store::new(context), &assignment).await?,
-            };
-            // Keep the lease's old config until all its volumes exist. The watchdog needs the volumes'
-            // directories to find the containers.
-            let lease = dirs
-                .map(|dirs| LeaseConfig { assignment, dirs })
-                .or_else(|| old.leases.get(id).cloned());
-            new.leases.extend(lease.map(|lease| (id.clone(), lease)));
-        }
+        let store = Store::new(context);
+        let find_dirs = |volumes| volume_dirs(&store, volumes);
+        result = update_leases(&mut new, &desired.assignments, find_dirs).await;
     }
     if new != *old && !(new.leases.is_empty() && old.leases.is_empty()) {
         in_place(|| files.write_config(&new))?;
         *old = new;
     }
-    Ok(())
+    result
 }
 
-async fn volume_dirs(
-    store: &Store,
-    assignment: &LeaseAssignment,
-) -> Result<Option<Vec<PathBuf>>, VolumeError> {
+/// Adapts the leases to the assignments. A failure for one lease does not hold back the others. Returns the
+/// first error.
+async fn update_leases<F: Future<Output = Result<Option<Vec<PathBuf>>, VolumeError>>>(
+    config: &mut WatchdogConfig,
+    assignments: &Assignments,
+    find_dirs: impl Fn(Vec<String>) -> F,
+) -> Result<(), VolumeError> {
+    let mut old_leases = std::mem::take(&mut config.leases);
+    let mut result = Ok(());
+    for (id, assignment) in &assignments.leases {
+        if assignment.is_witness() {
+            continue;
+        }
+        let assignment = LeaseAssignment {
+            is_reported: false,
+            ..assignment.clone()
+        };
+        let old = old_leases.remove(id);
+        let dirs = match &old {
+            Some(old) if old.assignment.terms.volumes == assignment.terms.volumes => {
+                Ok(Some(old.dirs.clone()))
+            }
+            _ => find_dirs(assignment.terms.volumes.clone()).await,
+        };
+        if let Ok(Some(dirs)) = dirs {
+            config.leases.insert(id.clone(), LeaseConfig { assignment, dirs });
+            continue;
+        }
+        result = result.and(dirs.map(drop));
+        // Keep the lease's old terms until all its volumes are found. The watchdog needs the volumes'
+        // directories to find the containers.
+        if let Some(mut old) = old {
+            old.assignment.is_lost = assignment.is_lost;
+            config.leases.insert(id.clone(), old);
+        }
+    }
+    result
+}
+
+async fn volume_dirs(store: &Store, volumes: Vec<String>) -> Result<Option<Vec<PathBuf>>, VolumeError> {
     let mut dirs = Vec::new();
-    for volume in &assignment.terms.volumes {
+    for volume in &volumes {
         dirs.push(store.find(volume).await?.map(|found| found.live));
     }
     Ok(dirs.into_iter().collect())
@@ -176,4 +189,39 @@ async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) ->
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_docker_error_for_one_lease_does_not_hide_that_others_are_lost() {
+        let mut config = WatchdogConfig::default();
+        let mut assignments = Assignments::default();
+        for (id, is_known, has_new_volume) in [("a", false, true), ("b", true, false), ("c", true, true)] {
+            let mut lease = LeaseConfig::default();
+            lease
+                .assignment
+                .witnesses
+                .insert("witness".into(), "127.0.0.1".into());
+            if is_known {
+                config.leases.insert(id.into(), lease.clone());
+            }
+            if has_new_volume {
+                lease.assignment.terms.volumes.push("data".to_string());
+            }
+            lease.assignment.is_lost = is_known;
+            assignments.leases.insert(id.into(), lease.assignment);
+        }
+        let error = VolumeError::transient("Docker is down");
+        let find_dirs = |_| std::future::ready(Err(error.clone()));
+        let result = update_leases(&mut config, &assignments, find_dirs).await;
+        assert_eq!(result, Err(error));
+        let leases = config
+            .leases
+            .iter()
+            .map(|(id, lease)| (id.as_str(), lease.assignment.is_lost));
+        assert_eq!(Vec::from_iter(leases), [("b", true), ("c", true)]);
+    }
 }
