@@ -19,7 +19,9 @@ use skep_common::blocking::in_place;
 use skep_common::{FileContext, disk, if_found};
 use skep_host::error_format::chain;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::NodeContext;
@@ -143,11 +145,15 @@ pub fn thaw_recorded(run_dir: &Path) {
     }
 }
 
-struct ThawOnDrop<'a>(&'a Path);
+/// Thaws the recorded cgroups, and only then lets the next freeze begin.
+struct ThawOnDrop {
+    run_dir: PathBuf,
+    _lock: OwnedMutexGuard<()>,
+}
 
-impl Drop for ThawOnDrop<'_> {
+impl Drop for ThawOnDrop {
     fn drop(&mut self) {
-        thaw_recorded(self.0);
+        thaw_recorded(&self.run_dir);
     }
 }
 
@@ -172,39 +178,45 @@ impl Freezer {
         limit: Duration,
         work: impl Future<Output = Result<(), VolumeError>>,
     ) -> Result<Option<Duration>, VolumeError> {
-        let _guard = self.lock.lock().await;
+        let lock = self.lock.clone().lock_owned().await;
         // Skip containers that are frozen already. The lease watchdog may have frozen them, and then they
         // must not be thawed.
-        let running = freezer_files
+        let running: Vec<&PathBuf> = freezer_files
             .iter()
-            .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false));
-        match running.cloned().collect::<Vec<_>>().as_slice() {
-            [] => work.await.map(|()| Some(Duration::ZERO)),
-            running => with_guard(&self.run_dir, running, limit, work).await,
+            .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false))
+            .collect();
+        if running.is_empty() {
+            return work.await.map(|()| Some(Duration::ZERO));
         }
+        let marker = self.run_dir.join(MARKER_FILE);
+        let lines: String = running
+            .iter()
+            .map(|freezer_file| format!("{}\n", freezer_file.display()))
+            .collect();
+        disk::replace_unsynced(&marker, lines.as_bytes()).on_file("write", &marker)?;
+        let cleanup = ThawOnDrop {
+            run_dir: self.run_dir.clone(),
+            _lock: lock,
+        };
+        let mut command = volume_command("freeze");
+        command.arg(limit.as_millis().to_string()).args(running);
+        with_guard(command, cleanup, limit, work).await
     }
 }
 
 async fn with_guard(
-    run_dir: &Path,
-    freezer_files: &[PathBuf],
+    mut command: Command,
+    cleanup: ThawOnDrop,
     limit: Duration,
     work: impl Future<Output = Result<(), VolumeError>>,
 ) -> Result<Option<Duration>, VolumeError> {
-    let marker = run_dir.join(MARKER_FILE);
-    let lines = freezer_files
-        .iter()
-        .map(|freezer_file| format!("{}\n", freezer_file.display()));
-    disk::replace_unsynced(&marker, lines.collect::<String>().as_bytes()).on_file("write", &marker)?;
-    let _thaw = ThawOnDrop(run_dir);
     let freeze_error = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
-    let mut guard = volume_command("freeze")
-        .arg(limit.as_millis().to_string())
-        .args(freezer_files)
-        .spawn()
-        .map_err(freeze_error)?;
+    let mut guard = command.spawn().map_err(freeze_error)?;
     let input = guard.stdin.take();
     let output = guard.stdout.take();
+    // A separate task holds the lock until the guard exits, even if this future is dropped. Otherwise the
+    // guard's thaw could undo the next freeze.
+    let mut exited = tokio::spawn(wait_for_guard(guard, cleanup, limit));
     let mut lines =
         BufReader::new(output.ok_or_else(|| freeze_error(io::ErrorKind::BrokenPipe.into()))?).lines();
     let frozen = async {
@@ -216,19 +228,24 @@ async fn with_guard(
         let began = Instant::now();
         tokio::select! {
             done = work => done?,
-            _ = guard.wait() => return Ok(None),
+            _ = &mut exited => return Ok(None),
         }
         drop(input);
-        Ok(guard
-            .wait()
-            .await
-            .map_err(freeze_error)?
-            .success()
-            .then(|| began.elapsed()))
+        Ok(exited.await.unwrap_or(false).then(|| began.elapsed()))
     };
     timeout(limit + GUARD_GRACE_PERIOD, frozen)
         .await
         .unwrap_or(Ok(None))
+}
+
+/// Returns whether the guard has succeeded. Kills a guard that hangs.
+async fn wait_for_guard(mut guard: Child, cleanup: ThawOnDrop, limit: Duration) -> bool {
+    let status = timeout(limit + GUARD_GRACE_PERIOD, guard.wait()).await;
+    if status.is_err() {
+        drop(guard.start_kill());
+    }
+    drop(cleanup);
+    matches!(status, Ok(Ok(status)) if status.success())
 }
 
 /// Runs the guard process (`skep volume freeze`). Its exit code is 0 only if the containers stayed frozen
@@ -267,4 +284,38 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
     }
     // Exit directly, because returning would wait for the thread that reads stdin.
     std::process::exit(i32::from(!(is_in_time && is_thawed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Stdio;
+
+    use tokio::sync::{Mutex, Notify};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancelled_freeze_holds_the_lock_until_its_guard_exits() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = Arc::new(Mutex::new(()));
+        let cleanup = ThawOnDrop {
+            run_dir: dir.path().to_path_buf(),
+            _lock: lock.clone().lock_owned().await,
+        };
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo frozen; read line; sleep 0.05; echo >thawed"]);
+        command.current_dir(dir.path());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let began = Notify::new();
+        let work = async {
+            began.notify_one();
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = with_guard(command, cleanup, Duration::from_secs(600), work) => panic!("{ended:?}"),
+            () = began.notified() => {}
+        }
+        let _next = lock.lock().await;
+        assert!(dir.path().join("thawed").exists());
+    }
 }
