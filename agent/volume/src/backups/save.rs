@@ -135,6 +135,9 @@ async fn writers(
 }
 
 /// Runs the command of the label `skep.volume.before` in each task that writes to the volumes.
+///
+/// The command is never killed. Its orphans would pass to the container's init process, and PostgreSQL as
+/// init restarts when any child dies of a signal. The freeze includes the command, so the copy is consistent.
 async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeError> {
     let commands = job.assignment().before;
     for container in writers(job, volumes).await? {
@@ -229,18 +232,22 @@ async fn last_pass(
     if let Ok(nanos @ 1..) = u64::try_from(job.assignment().max_pause) {
         limit = Duration::from_nanos(nanos);
     }
+    let mut at = 0;
     let pass = async {
+        // Read the time here, because the freeze may first wait for another one.
+        at = job.context.clock.now();
         let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
         match try_join_all(passes).await {
             Err(error @ Error::StillWritten { .. }) => Err(VolumeError::transient(error.to_string())),
             passes => ensure_complete(&passes?),
         }
     };
-    let at = job.context.clock.now();
     if freezer_files.is_empty() {
-        return pass.await.map(|()| (at, None));
+        pass.await?;
+        return Ok((at, None));
     }
-    match job.freezer.while_frozen(&freezer_files, limit, pass).await? {
+    let pause = job.freezer.while_frozen(&freezer_files, limit, pass).await?;
+    match pause {
         Some(pause) => Ok((at, Some(pause))),
         None => Err(VolumeError::permanent(format!(
             "the task was thawed before the last changes were copied. It may be frozen for {limit:?}: allow more with the label {MAX_PAUSE}"
