@@ -75,7 +75,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ps(options) => runtime.block_on(ps::run(&options)),
         Command::Stats(options) => runtime.block_on(stats::run(&options)),
         Command::Volume { command } => runtime.block_on(volume::run(command)),
-        Command::Flows(options) => runtime.block_on(flows::run(&options)),
+        Command::Flows(options) => runtime.block_on(flows::run(options)),
         Command::Config(output) => runtime.block_on(config::run(output.output)),
         Command::Licences(output) => licences::run(output.output),
         Command::Manuals { share } => {

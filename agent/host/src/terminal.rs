@@ -1,7 +1,7 @@
 //! Prints the output of commands without control characters. Names and error texts come from other nodes,
 //! images and servers, and an escape sequence in them could rewrite the screen or fill the clipboard. Unlike
 //! `println!`, this module does not panic when the reader closes the pipe early, as in
-//! `skep licences | head`.
+//! `skep licences | head`. The command continues without output, because it may still have changes to make.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write, stderr, stdout};
@@ -26,26 +26,48 @@ macro_rules! say_error {
 }
 
 pub fn line(text: Arguments<'_>) {
-    print(&sanitize(&text.to_string()));
+    if let Err(error) = try_line(&text.to_string())
+        && error.kind() != ErrorKind::BrokenPipe
+    {
+        report(&error);
+    }
 }
 
-/// Clears the terminal and prints the text.
+/// Prints a line that must not be lost, such as a new password.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn try_line(text: &str) -> io::Result<()> {
+    writeln!(stdout(), "{}", sanitize(text))
+}
+
+/// Prints a line of an endless output. Exits the process successfully if the reader has closed the pipe, so
+/// only commands that change nothing may call this.
+pub fn stream_line(text: &str) {
+    stream(&sanitize(text));
+}
+
+/// Clears the terminal and prints the text. Exits like [`stream_line`].
 pub fn redraw(text: &str) {
-    print(&format!("{CLEAR_SCREEN}{}", sanitize(text)));
+    stream(&format!("{CLEAR_SCREEN}{}", sanitize(text)));
 }
 
 /// Prints a line to standard error.
 pub fn error(text: Arguments<'_>) {
-    std::eprintln!("{}", sanitize(&text.to_string()));
+    // There is nowhere to report a failure.
+    drop(writeln!(stderr(), "{}", sanitize(&text.to_string())));
 }
 
-/// Prints a line to standard output. Exits the process successfully if the reader has closed the pipe.
-fn print(text: &str) {
+fn stream(text: &str) {
     match writeln!(stdout(), "{text}") {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        Err(error) => say_error!("skep: cannot write the output: {error}"),
+        Err(error) => report(&error),
         Ok(()) => {}
     }
+}
+
+fn report(error: &io::Error) {
+    say_error!("skep: cannot write the output: {error}");
 }
 
 /// Writes logs to standard error. Each write must consist of complete UTF-8 characters.

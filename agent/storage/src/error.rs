@@ -21,7 +21,7 @@ pub enum Error {
     DiskFull { path: String },
     #[error("{path} changed during the last pass: a program still writes to the directory")]
     StillWritten { path: String },
-    #[error("the directory has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]
+    #[error("the directory has too many files or too much data: their list needs more than {} MiB of memory", .limit >> 20)]
     TooLarge { limit: u64 },
     #[error("{path} cannot be copied: {reason}")]
     #[serde(skip)]
@@ -54,6 +54,9 @@ pub enum Error {
     /// A worker process failed, or reported a permanent error.
     #[error("{0}")]
     Worker(String),
+    /// The password or the key does not open a backup repository.
+    #[error("{0}")]
+    WrongSecret(String),
 }
 
 impl Error {

@@ -192,6 +192,10 @@ pub struct VolumeJobStatus {
 pub struct SetBackupRepository {
     #[prost(message, optional, tag = "1")]
     pub repository: Option<BackupRepository>,
+    /// The repository that the new one was derived from. The command is rejected if a user has changed that
+    /// repository since. `None` skips this check.
+    #[prost(message, optional, tag = "2")]
+    pub expected: Option<BackupRepository>,
 }
 
 /// Replaces [`BackupRepository::unconfirmed_password`].

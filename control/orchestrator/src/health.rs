@@ -303,7 +303,8 @@ pub fn disk_is_full(node_id: &NodeId, name: &str, disks: &Disks) -> Option<Healt
     let full = disks.iter().filter(|(_, disk)| is_full(disk));
     let (dir, disk) = full.min_by_key(|(_, disk)| disk.available)?;
     let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
-    let text = format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GB are left");
+    let text =
+        format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GiB are left");
     let remedy = format!("docker system prune on {name}, or a larger disk");
     Some(HealthIssue::new(
         node_id,

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use serde_json::Value;
 use skep_client::output::Format;
 use skep_client::{Lines, escape, follow};
 use skep_ebpf_loader::DropReason;
-use skep_host::{say, say_error};
+use skep_host::{say, say_error, terminal};
 use skep_model::api::status::Status;
 use skep_model::{Flow, FlowEnd};
 use tokio::time::{Instant, timeout_at};
@@ -78,6 +79,25 @@ impl Verdict {
 }
 
 impl Options {
+    /// Replaces the ids in `--service` and `--node` with names, because flows contain only names.
+    async fn resolve_names(
+        &mut self,
+        get: impl AsyncFn(String) -> anyhow::Result<Value>,
+    ) -> anyhow::Result<()> {
+        let filters = [
+            (&mut self.service, "services", "/Spec/Name"),
+            (&mut self.node, "nodes", "/Description/Hostname"),
+        ];
+        for (filter, kind, pointer) in filters {
+            let Some(reference) = filter else { continue };
+            let object = get(format!("/{kind}/{}", escape(reference))).await?;
+            if let Some(name) = object.pointer(pointer).and_then(Value::as_str) {
+                *reference = name.to_string();
+            }
+        }
+        Ok(())
+    }
+
     fn matches(&self, flow: &Flow) -> bool {
         let ends = [&flow.from, &flow.to];
         let service = |name: &String| ends.iter().any(|end| end.service == *name);
@@ -92,8 +112,8 @@ impl Options {
 
 /// # Errors
 /// Fails if the agent is unreachable or rejects the request, or if there is no such service or node.
-pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let mut lines = open(options).await?;
+pub async fn run(mut options: Options) -> anyhow::Result<()> {
+    let mut lines = open(&mut options).await?;
     let default = if options.suggest {
         SUGGEST_DURATION
     } else {
@@ -121,8 +141,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         }
         match (options.output, options.follow) {
             _ if options.suggest => suggestions.add(&flow),
-            (Format::Json, _) => say!("{}", String::from_utf8_lossy(&line)),
-            (Format::Table, true) => say!("{}", format_flow(&flow)),
+            (Format::Json, _) => terminal::stream_line(&String::from_utf8_lossy(&line)),
+            (Format::Table, true) => terminal::stream_line(&format_flow(&flow)),
             (Format::Table, false) => totals.add(flow),
         }
     }
@@ -135,7 +155,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Opens the flow stream. On a manager it covers all nodes, and on a worker only this node.
-async fn open(options: &Options) -> anyhow::Result<Lines> {
+async fn open(options: &mut Options) -> anyhow::Result<Lines> {
     let status: Status = skep_client::get("/skep/status").await?;
     if status
         .swarm
@@ -145,11 +165,8 @@ async fn open(options: &Options) -> anyhow::Result<Lines> {
         say_error!("this node is not a manager: only its own packets are shown");
         return follow("/skep/flow").await;
     }
-    for (kind, name) in [("services", &options.service), ("nodes", &options.node)] {
-        if let Some(name) = name {
-            skep_client::get_bytes(&format!("/{kind}/{}", escape(name))).await?;
-        }
-    }
+    let get = async |path: String| skep_client::get::<Value>(&path).await;
+    options.resolve_names(get).await?;
     follow("/skep/flows").await
 }
 
@@ -251,6 +268,8 @@ impl FlowTotals {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn flow(port: u16, dropped: &str) -> Flow {
@@ -305,6 +324,29 @@ mod tests {
         assert!(!options("db", Some(Verdict::Dropped)).matches(&flow(1, "")));
         assert!(options("db", Some(Verdict::Dropped)).matches(&flow(1, "NoBackend")));
         assert!(!options("db", Some(Verdict::Refused)).matches(&flow(1, "")));
+    }
+
+    #[tokio::test]
+    async fn filters_accept_ids() {
+        let mut options = Options {
+            follow: false,
+            suggest: false,
+            duration: None,
+            service: Some("s1".to_string()),
+            node: Some("n1".to_string()),
+            verdict: None,
+            output: Format::Table,
+        };
+        let objects = json!({
+            "/services/s1": {"Spec": {"Name": "db"}},
+            "/nodes/n1": {"Description": {"Hostname": "edge"}},
+        });
+        let get = async |path: String| anyhow::Ok(objects[path.as_str()].clone());
+        options.resolve_names(get).await.unwrap();
+        assert!(options.matches(&Flow {
+            node: "edge".to_string(),
+            ..flow(1, "")
+        }));
     }
 
     #[test]

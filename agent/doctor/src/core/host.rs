@@ -123,7 +123,7 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
     let text = if let Some(free) = space.bytes.filter(|free| *free < MIN_FREE_BYTES) {
         match free >> 20 {
             0 => format!("the disk of {path} is full"),
-            megabytes => format!("the disk of {path} has only {megabytes} MB left"),
+            mebibytes => format!("the disk of {path} has only {mebibytes} MiB left"),
         }
     } else {
         let free = space.files.filter(|free| *free < MIN_FREE_INODES)?;

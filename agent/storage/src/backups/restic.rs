@@ -53,7 +53,7 @@ impl Repository {
 
     /// Creates a repository. Fails if the storage already contains one, or remnants of one.
     pub fn create(storage: Box<dyn Storage>, password: &str, activity: Arc<Activity>) -> Result<Self, Error> {
-        if storage.list("snapshots").is_ok_and(|files| !files.is_empty()) {
+        if storage.has_files("snapshots").map_err(Error::Backup)? {
             let location = storage.location();
             return Err(Error::Backup(format!(
                 "{location} has backups already: choose an empty place"
@@ -76,8 +76,8 @@ impl Repository {
 
     /// Opens the repository with a key from [`Self::master_key`].
     pub fn with_key(storage: Box<dyn Storage>, key: &str, activity: Arc<Activity>) -> Result<Self, Error> {
-        let key =
-            serde_json::from_str(key).map_err(|_| Error::Backup("the swarm's key is damaged".to_string()))?;
+        let key = serde_json::from_str(key)
+            .map_err(|_| Error::WrongSecret("the swarm's key is damaged".to_string()))?;
         Self::open(storage, &Credentials::Masterkey(key), "swarm's key", activity)
     }
 
@@ -94,14 +94,18 @@ impl Repository {
             )));
         }
         let (closed, backend) = connect(storage, activity)?;
-        let inner = closed.open(secret).map_err(|_| {
-            let wrong = || {
-                Error::Backup(format!(
-                    "the {secret_name} does not open the repository in {location}"
-                ))
-            };
-            backend.failure.get().cloned().unwrap_or_else(wrong)
-        })?;
+        let opened = closed.open(secret);
+        // The library reports a wrong master key in the same way as a damaged `config` file.
+        let is_key = matches!(secret, Credentials::Masterkey(_));
+        if let Err(error) = &opened
+            && backend.failure.get().is_none()
+            && (is_key || error.is_incorrect_password())
+        {
+            return Err(Error::WrongSecret(format!(
+                "the {secret_name} does not open the repository in {location}"
+            )));
+        }
+        let inner = backend.check(opened)?;
         Ok(Self { inner, backend })
     }
 
@@ -324,4 +328,39 @@ fn extract(
         .into_iter()
         .rev()
         .try_for_each(|(path, meta)| sink.set_attributes(&path, &to_attributes(meta)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+    use crate::backups::storage::DirStorage;
+
+    fn storage(dir: &Path) -> Box<dyn Storage> {
+        Box::new(DirStorage(dir.to_path_buf()))
+    }
+
+    #[test]
+    fn create_fails_if_backups_cannot_be_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(storage(&dir.path().join("new")).has_files("snapshots"), Ok(false));
+        // Listing a regular file fails with ENOTDIR.
+        fs::write(dir.path().join("snapshots"), "").unwrap();
+        assert!(Repository::create(storage(dir.path()), "password", Arc::default()).is_err());
+        assert!(!dir.path().join("config").exists());
+    }
+
+    #[test]
+    fn damaged_key_file_is_not_a_wrong_password() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = dir.path().join("keys");
+        fs::create_dir(&keys).unwrap();
+        fs::write(keys.join("a".repeat(64)), "damaged").unwrap();
+        fs::write(dir.path().join("config"), "config").unwrap();
+        let opened = Repository::with_password(storage(dir.path()), "password", Arc::default());
+        let error = opened.map(drop).unwrap_err().to_string();
+        assert!(error.starts_with("the repository in"), "{error}");
+    }
 }

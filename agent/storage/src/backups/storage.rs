@@ -15,6 +15,11 @@ pub trait Storage: Send + Sync + 'static {
     fn location(&self) -> String;
     /// Lists the base name and size of each file at any depth below `dir`.
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String>;
+    /// Whether there is any file below `dir`. Unlike [`Storage::list`], it accepts a location that the first
+    /// write will create.
+    fn has_files(&self, dir: &str) -> Result<bool, String> {
+        Ok(!self.list(dir)?.is_empty())
+    }
     /// Reads a file or a part of it. Returns `None` if the file does not exist.
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
     /// Writes a file atomically. The file is durable when this returns.
@@ -62,6 +67,12 @@ impl Storage for DirStorage {
             .on_file("inspect", &self.0)
             .map_err(format_error)?;
         Ok(files)
+    }
+
+    fn has_files(&self, dir: &str) -> Result<bool, String> {
+        let mut files = Vec::new();
+        list_recursive(&self.0.join(dir), &mut files).map_err(format_error)?;
+        Ok(!files.is_empty())
     }
 
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {

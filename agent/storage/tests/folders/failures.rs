@@ -75,7 +75,7 @@ async fn too_many_files_are_refused() {
     )
     .await
     .unwrap();
-    assert!(session.fail().await.contains("needs more than 1 MB of memory"));
+    assert!(session.fail().await.contains("needs more than 1 MiB of memory"));
 }
 
 #[tokio::test]

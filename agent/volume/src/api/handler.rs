@@ -4,7 +4,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use skep_manager::{ControlError, Manager};
-use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::cron_schedule::Schedule;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
@@ -52,9 +51,12 @@ pub async fn handle_request(manager: &Manager, local_node_id: &NodeId, body: Val
                 schedule: validate_schedule(request.0.clone())?,
                 ..current_repository(&state)?.clone()
             };
-            commit(manager, &request, repository_change(Some(repository))).await
+            commit(manager, &request, repository_change(&state, repository)).await
         }
-        Body::RemoveRepository => commit(manager, &RemoveRepository, repository_change(None)).await,
+        Body::RemoveRepository => {
+            let change = Change::SetBackupRepository(Box::default());
+            commit(manager, &RemoveRepository, change).await
+        }
         Body::ConfirmPassword(request) => {
             check_password(current_repository(&state)?, &request.0).await?;
             commit(
@@ -87,10 +89,10 @@ pub async fn handle_request(manager: &Manager, local_node_id: &NodeId, body: Val
             &request,
             locate(&state, &request.volume, request.node.as_deref())?,
         ),
-        Body::Start(request) => respond(
-            &request,
-            start_job(manager, &state, local_node_id, &request).await?,
-        ),
+        Body::Start(request) => {
+            let job = new_job(&state, local_node_id, &request)?;
+            commit(manager, &request, Change::StartVolumeJob(job)).await
+        }
         Body::Jobs => respond(&ListJobs, jobs(&state)),
         Body::Cancel(request) => {
             let cancel = CancelVolumeJob {
@@ -185,7 +187,7 @@ async fn set_repository(
         let backups: Vec<Backup> = work(&repository.config, Work::List).await?;
         other_swarms::volumes(state, &backups, request.recover.as_deref(), now())?;
     }
-    propose(manager, repository_change(Some(repository))).await?;
+    propose(manager, repository_change(state, repository)).await?;
     Ok(may_remove)
 }
 
@@ -205,15 +207,14 @@ async fn check_password(repository: &BackupRepository, password: &str) -> anyhow
     Ok(())
 }
 
-async fn start_job(
-    manager: &Manager,
-    state: &ClusterState,
-    local_node_id: &NodeId,
-    request: &StartJob,
-) -> anyhow::Result<VolumeJobId> {
-    let id = VolumeJobId::from(object_id(rand::random()));
+fn new_job(state: &ClusterState, local_node_id: &NodeId, request: &StartJob) -> anyhow::Result<VolumeJob> {
+    // The id becomes the name of a directory on the job's node.
+    ensure!(
+        !request.id.is_empty() && request.id.bytes().all(|byte| byte.is_ascii_alphanumeric()),
+        "the job's id is invalid"
+    );
     let job = VolumeJob {
-        id: id.clone(),
+        id: request.id.clone(),
         kind: request.kind,
         node_id: request.node_id.as_ref().unwrap_or(local_node_id).clone(),
         volumes: request.volumes.clone(),
@@ -223,8 +224,7 @@ async fn start_job(
         ..VolumeJob::default()
     };
     check_job(state, &job)?;
-    propose(manager, Change::StartVolumeJob(job)).await?;
-    Ok(id)
+    Ok(job)
 }
 
 fn now() -> Timestamp {
@@ -263,8 +263,12 @@ async fn work<T: DeserializeOwned>(repository: &RepositoryAssignment, work: Work
         .map_err(|error| anyhow!(error.text))
 }
 
-fn repository_change(repository: Option<BackupRepository>) -> Change {
-    Change::SetBackupRepository(Box::new(SetBackupRepository { repository }))
+/// Sets a repository that was derived from `state`.
+fn repository_change(state: &ClusterState, repository: BackupRepository) -> Change {
+    Change::SetBackupRepository(Box::new(SetBackupRepository {
+        repository: Some(repository),
+        expected: state.backup_repository.as_deref().cloned(),
+    }))
 }
 
 fn repository_info(repository: &BackupRepository) -> RepositoryInfo {
@@ -307,10 +311,7 @@ async fn probe(state: &ClusterState, config: &RepositoryConfig) -> anyhow::Resul
     if !work::<bool>(&repository, Work::Exists).await? {
         return Ok(ProbeResult::Nothing);
     }
-    let is_own = state.backup_repository.is_some()
-        && work::<IgnoredAny>(&repository, Work::Connect { password: None })
-            .await
-            .is_ok();
+    let is_own = state.backup_repository.is_some() && work::<bool>(&repository, Work::CheckKey).await?;
     Ok(if is_own {
         ProbeResult::OwnRepository
     } else {

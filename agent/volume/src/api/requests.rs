@@ -44,7 +44,7 @@ requests! {
     AddPassword => (), Body::AddPassword;
     ListBackups => Vec<Backup>, |_| Body::Backups;
     Locate => VolumeLocation, Body::Locate;
-    StartJob => VolumeJobId, Body::Start;
+    StartJob => (), Body::Start;
     ListJobs => Vec<JobRow>, |_| Body::Jobs;
     CancelJob => (), Body::Cancel;
     DescribeVolume => VolumeDescription, Body::DescribeVolume;
@@ -143,9 +143,11 @@ pub struct Locate {
     pub node: Option<String>,
 }
 
-/// Starts a job, and returns its id.
+/// Starts a job.
 #[derive(Serialize, Deserialize)]
 pub struct StartJob {
+    /// The client chooses the id, so that it can find the job if the response is lost.
+    pub id: VolumeJobId,
     /// The number of a [`skep_model::VolumeJobKind`].
     pub kind: i32,
     /// `None` runs the job on the manager that handles the request.

@@ -64,6 +64,10 @@ fn perform(
     };
     let repository = match &work {
         Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),
+        Work::CheckKey => match Repository::with_key(storage, &config.master_key, activity) {
+            Err(Error::WrongSecret(_)) => return Ok(json!(false)),
+            opened => opened?,
+        },
         Work::Connect {
             password: Some(password),
         } => match Repository::exists(&*storage)? {
@@ -73,7 +77,7 @@ fn perform(
         _ => Repository::with_key(storage, &config.master_key, activity)?,
     };
     Ok(match work {
-        Work::Exists => json!(true),
+        Work::Exists | Work::CheckKey => json!(true),
         Work::Connect { .. } => json!((repository.master_key(), repository.may_remove()?)),
         Work::AddPassword { password } => repository.add_password(&password).map(|()| Value::Null)?,
         Work::List => json!(repository.backups()?),

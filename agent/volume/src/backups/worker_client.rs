@@ -26,6 +26,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub enum Work {
     /// Checks whether the repository exists.
     Exists,
+    /// Checks whether the master key opens the repository.
+    CheckKey,
     /// Opens the repository. Returns the master key, and whether the storage allows removing files. With a
     /// password, a missing repository is created.
     Connect { password: Option<String> },

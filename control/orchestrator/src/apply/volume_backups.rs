@@ -19,6 +19,18 @@ const HISTORY_LIMIT: usize = 100;
 const ERR_NO_REPOSITORY: &str = "the swarm has no backup repository: set one with 'skep volume repository'";
 
 pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupRepository) -> ApplyResult {
+    if let Some(expected) = &c.expected {
+        let is_unchanged = state.backup_repository.as_ref().is_some_and(|current| {
+            current.config == expected.config
+                && current.schedule == expected.schedule
+                && current.unconfirmed_password == expected.unconfirmed_password
+        });
+        if !is_unchanged {
+            return Err(failed_precondition(
+                "another command has changed the backup repository: try again",
+            ));
+        }
+    }
     let is_same = |old: &Arc<BackupRepository>| {
         c.repository.as_ref().is_some_and(|new| {
             let old = &old.config;

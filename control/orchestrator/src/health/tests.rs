@@ -274,11 +274,11 @@ fn reports_nearly_full_disk() {
     };
     assert_eq!(
         reported(disk(1000, 4)),
-        "the disk of /var/lib/docker on node n1 is nearly full: 4.0 of 1000 GB are left"
+        "the disk of /var/lib/docker on node n1 is nearly full: 4.0 of 1000 GiB are left"
     );
     assert_eq!(reported(disk(1000, 6)), "");
     assert_eq!(reported(disk(20, 3)), "", "a small disk");
-    assert!(reported(disk(20, 1)).contains("1.0 of 20 GB"));
+    assert!(reported(disk(20, 1)).contains("1.0 of 20 GiB"));
 }
 
 #[test]

@@ -36,7 +36,10 @@ pub fn world() -> World {
     let repository = Some(repository);
     accept(
         &mut world,
-        Change::SetBackupRepository(Box::new(SetBackupRepository { repository })),
+        Change::SetBackupRepository(Box::new(SetBackupRepository {
+            repository,
+            expected: None,
+        })),
     );
     world
 }
@@ -352,4 +355,25 @@ fn a_job_that_uses_a_volume_blocks_its_restore() {
     world.report(&id, TaskState::Complete);
     world.settle();
     assert!(may_swap(&world));
+}
+
+#[test]
+fn a_stale_repository_is_not_written_back() {
+    let mut world = world();
+    let read = world.state.backup_repository.as_deref().cloned();
+    let write_back = || {
+        Change::SetBackupRepository(Box::new(SetBackupRepository {
+            repository: read.clone(),
+            expected: read.clone(),
+        }))
+    };
+    accept(&mut world, write_back());
+    let unconfirmed = vec![1];
+    accept(
+        &mut world,
+        Change::SetBackupPassword(SetBackupPassword { unconfirmed }),
+    );
+    assert!(world.apply(write_back()).rejection.is_some());
+    accept(&mut world, Change::SetBackupRepository(Box::default()));
+    assert!(world.apply(write_back()).rejection.is_some());
 }

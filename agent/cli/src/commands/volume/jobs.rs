@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use skep_host::time::format_time;
 use skep_host::{say, say_error};
+use skep_model::id::object_id;
 use skep_model::{RecoveryPoint, VolumeJobId, VolumeJobKind};
 use skep_volume::api::requests::{CancelJob, JobRow, ListJobs, Request, StartJob, VolumeLocation};
 use tokio::time::{Instant, sleep};
@@ -52,8 +53,10 @@ pub async fn run(
             && row.volumes.iter().any(|volume| volumes.contains(volume))
     };
     let mut has_failed = false;
-    let id = loop {
+    let id = VolumeJobId::from(object_id(rand::random()));
+    loop {
         let start = StartJob {
+            id: id.clone(),
             kind: kind as i32,
             node_id: location.map(|location| location.node_id.clone()),
             volumes: volumes.clone(),
@@ -61,11 +64,20 @@ pub async fn run(
             backup_at: source.backup_at,
             recovery_point: source.recovery_point.clone(),
         };
-        let refusal = match request(start).await {
-            Ok(id) => break id,
-            Err(refusal) => refusal,
+        let Err(refusal) = request(start).await else { break };
+        // The job may have started, and only the response was lost.
+        let rows = match fetch_all().await {
+            Ok(rows) => rows,
+            // No request gets through, for example because this node is not a manager.
+            Err(error) if error.to_string() == refusal.to_string() => return Err(refusal),
+            Err(_) => {
+                return Err(refusal.context("the job may have started: 'skep volume jobs' shows its state"));
+            }
         };
-        match fetch_all().await?.into_iter().find(conflicts) {
+        if rows.iter().any(|row| row.id == id) {
+            break;
+        }
+        match rows.into_iter().find(conflicts) {
             Some(row) if row.kind == "backup" && !detach => {
                 say_error!("waiting for a backup that is under way");
                 follow(&row.id).await?;
@@ -75,7 +87,7 @@ pub async fn run(
                 && refusal.to_string().contains("skep volume jobs") => {}
             _ => return Err(refusal),
         }
-    };
+    }
     let hint = "'skep volume jobs' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
         say!("The job has started. {hint}");

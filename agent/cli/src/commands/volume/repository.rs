@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
-use skep_host::{say, say_error};
+use skep_host::{say, say_error, terminal};
 use skep_volume::api::requests::{
     AddPassword, ConfirmPassword, GetRepository, Probe, ProbeResult, Recover, RemoveRepository,
     RepositoryConfig, RepositoryInfo, SetRepository, SetSchedule,
@@ -74,6 +74,10 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
         let config = config(location, &options)?;
         say_error!("connecting to {}", config.location);
         let found = request(Probe(config.clone())).await?;
+        ensure!(
+            found != ProbeResult::Nothing || options.recover.as_deref().is_none_or(|swarm| swarm == NONE),
+            "this manager finds no backups to recover at {location}"
+        );
         let is_present = |repository: RepositoryInfo| {
             repository.location == config.location && repository.endpoint == config.endpoint
         };
@@ -89,7 +93,7 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
         let is_password_new = found == ProbeResult::Nothing && options.password_file.is_none();
         let password = match (&options.password_file, found) {
             (Some(file), _) => Some(read_password(Some(file))?),
-            (None, ProbeResult::Nothing) => Some(new_password()),
+            (None, ProbeResult::Nothing) => Some(new_password()?),
             (None, ProbeResult::OtherRepository) => Some(read_password(None)?),
             (None, ProbeResult::OwnRepository) => None,
         };
@@ -204,15 +208,16 @@ fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
 }
 
 /// Generates a password of 128 random bits, and prints it before it is used.
-fn new_password() -> String {
+fn new_password() -> anyhow::Result<String> {
     let password = rand::random::<[u32; 4]>()
         .map(|part| format!("{part:08x}"))
         .join("-");
-    say!(
+    let text = format!(
         "This password opens the backups, with Skep or with restic:\n\n    {password}\n\nKeep it outside of the swarm, for example in a \
          password manager. Skep cannot show it again.\n"
     );
-    password
+    terminal::try_line(&text).context("print the new password")?;
+    Ok(password)
 }
 
 pub async fn password(is_new: bool, file: Option<&Path>) -> anyhow::Result<()> {
@@ -222,7 +227,7 @@ pub async fn password(is_new: bool, file: Option<&Path>) -> anyhow::Result<()> {
         "the swarm has no backup repository: set one with 'skep volume repository'"
     );
     if is_new {
-        request(AddPassword(new_password())).await?;
+        request(AddPassword(new_password()?)).await?;
         say!(
             "When you have stored the password, confirm that with 'skep volume password'. Earlier passwords stay valid."
         );

@@ -185,6 +185,7 @@ impl Model {
         });
         self.apply(Change::SetBackupRepository(Box::new(SetBackupRepository {
             repository: target,
+            expected: None,
         })));
         let every = if has_copies { 60 * SECOND } else { 0 };
         self.apply(Change::SetReplicationInterval(SetReplicationInterval {
