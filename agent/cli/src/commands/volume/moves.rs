@@ -88,10 +88,14 @@ pub async fn fetch_all() -> anyhow::Result<Vec<MoveRow>> {
 async fn follow_all(ids: &[MoveId]) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for id in ids {
-        if let Some(row) = follow(id).await? {
-            failures.extend(move_format::failure(&row));
-            move_format::outcome(&row).iter().for_each(|line| say!("{line}"));
-        }
+        let Some(row) = follow(id).await? else {
+            failures.push(format!(
+                "the managers have forgotten move {id}, so it may have failed: see 'skep volume ls'"
+            ));
+            continue;
+        };
+        failures.extend(move_format::failure(&row));
+        move_format::outcome(&row).iter().for_each(|line| say!("{line}"));
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
