@@ -103,6 +103,13 @@ fn an_agent_that_restarts_adopts_its_containers(cluster: &Cluster) -> Result<()>
         none_failed(&load.finish()?).with_context(|| format!("during {signal}"))?;
         ensure!(ids(cluster)? == before, "containers changed after {signal}");
     }
+    until("the node to measure its adopted tasks", DEFAULT_TIMEOUT, || {
+        let stats = cluster.node(1).skep(&["stats", "--no-stream"])?;
+        let is_measured =
+            |line: &str| line.contains("web.") && line.contains(node.name()) && line.contains('%');
+        ensure!(stats.lines().any(is_measured), "{stats}");
+        Ok(Some(()))
+    })?;
     let dumps = node.exec(&["sh", "-c", CORES])?.ok()?;
     ensure!(dumps.is_empty(), "the agent's memory is on the disk: {dumps}");
     swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;

@@ -132,12 +132,15 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let mut usage = measure(&source.host_context, Some(context)).await;
     let pids = task_pids(context);
     let now = source.host_context.clock.now_s();
-    let (mut host, memory) = blocking(move || {
+    let (mut host, processes) = blocking(move || {
+        let host = io::host(now);
         let mounts = mounts();
-        let memory = pids
-            .into_iter()
-            .filter_map(|(task, pid)| Some((task, memory(&mounts, pid)?)));
-        (io::host(now), memory.collect::<BTreeMap<String, MemoryUse>>())
+        let processes = pids.into_iter().filter_map(|(task, pid)| {
+            let memory = memory(&mounts, pid).unwrap_or_default();
+            Some((task, (io::start_time(&host, pid)?, memory)))
+        });
+        let processes: BTreeMap<String, (i64, MemoryUse)> = processes.collect();
+        (host, processes)
     })
     .await;
     host.interfaces = std::mem::take(&mut usage.host.nics);
@@ -145,14 +148,15 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let statuses = Arc::clone(&context.statuses.borrow());
     let containers = assignments.tasks.values().filter_map(|task| {
         let status = statuses.get(&task.id)?;
+        let (started_at, memory) = *processes.get(task.id.as_str())?;
         Some(Container {
             id: format!("/docker/{}", status.container.as_ref()?.container_id),
             name: task.name(&context.node_id),
             image: task.spec.container.image.clone(),
             labels: labels(task, &context.node_id),
-            started_at: status.timestamp / 1_000_000_000,
+            started_at,
             usage: usage.tasks.remove(task.id.as_str())?,
-            memory: memory.get(task.id.as_str()).copied().unwrap_or_default(),
+            memory,
         })
     });
     (containers.collect(), host)

@@ -443,6 +443,19 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
                 .push(Action::AwaitListening { task_id, pid });
         }
         Health::Unchecked | Health::Healthy => {
+            // After a restart of the agent, only the managers know that the task runs. Restore the local status,
+            // because the metrics need the container's pid. The status is not sent to the managers again.
+            if running && pid > 0 && !observed.statuses.contains_key(&task_id) {
+                let status = status(
+                    TaskState::Running,
+                    "started",
+                    String::new(),
+                    Some(container),
+                    reporter.wall,
+                );
+                let task_id = task_id.clone();
+                reporter.plan.actions.push(Action::Report { task_id, status });
+            }
             reporter.report(TaskState::Running, "started", String::new(), Some(container));
             if is_gateway(reporter.task)
                 && observed.connected.get(&task_id) != Some(&reporter.task.network_ids())

@@ -44,7 +44,7 @@ pub async fn dial(
 }
 
 /// Returns the pid of the container's main process, if the container is running and belongs to a task of this
-/// node. Asks the Engine, because the task statuses omit tasks that have not changed since the agent started.
+/// node. Queries the Engine, because the task statuses are incomplete just after the agent starts.
 async fn pid(
     engine: &Engine,
     channels: &MemberChannels,

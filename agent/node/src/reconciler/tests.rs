@@ -190,7 +190,7 @@ async fn relist_finds_changes_missed_by_events() {
     node.reaches("ends", Failed, SHORT_TIMEOUT).await;
     let status = node.reaches("vanishes", Failed, SHORT_TIMEOUT).await;
     assert!(status.err.starts_with("No such container"), "{status:?}");
-    assert!(!node.channels.statuses.borrow().contains_key("stays"));
+    assert_eq!(node.channels.statuses.borrow()["stays"].state(), Running);
 }
 
 #[tokio::test(start_paused = true)]
@@ -246,7 +246,7 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
     node.engine.script().is_down = false;
     node.reaches("new", Running, SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.channels.problem(Component::Engine), None);
-    assert!(!node.channels.statuses.borrow().contains_key("stays"));
+    assert_eq!(node.channels.statuses.borrow()["stays"].state(), Running);
 }
 
 #[tokio::test(start_paused = true)]

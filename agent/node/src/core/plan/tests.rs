@@ -211,6 +211,17 @@ fn sets() -> impl Strategy<Value = Vec<TaskAssignment>> {
 }
 
 #[test]
+fn status_of_a_running_task_is_restored_after_a_restart() {
+    let mut engine = Engine::default();
+    let mut running = task("a", TaskState::Running);
+    engine.settle(&desired(vec![running.clone()]));
+    running.observed_state = TaskState::Running as i32;
+    let before = std::mem::take(&mut engine.observed.statuses);
+    engine.settle(&desired(vec![running]));
+    assert_eq!(engine.observed.statuses["a"].container, before["a"].container);
+}
+
+#[test]
 fn the_gateway_joins_networks_while_it_runs() {
     let mut gateway = task("a", TaskState::Running);
     gateway.spec.container.image = gateway::IMAGE.into();
