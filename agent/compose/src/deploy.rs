@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use skep_client::docker_api::Service;
 use skep_host::{say, say_error};
-use skep_model::{SecretOrConfigKind, ServiceSpec};
+use skep_model::{STACK_LABEL, SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::{labels, local_image};
 
 use crate::core::image::{self, Distribution, ResolveImage};
 use crate::core::plan::{Step, obsolete_services};
-use crate::core::stack::{NAMESPACE_LABEL, Report, Stack, StackService};
+use crate::core::stack::{Report, Stack, StackService};
 use crate::core::swarm::Swarm;
 use crate::core::translate::translate;
 use crate::core::unsupported;
@@ -140,7 +140,7 @@ async fn compare_secrets_and_configs(
             continue;
         };
         let content = manager::put_content(*kind, spec, true).await?;
-        if content.changed && existing.spec.labels.get(NAMESPACE_LABEL) != Some(&stack.name) {
+        if content.changed && existing.spec.labels.get(STACK_LABEL) != Some(&stack.name) {
             report.error(format!(
                 "{title} has other content, and is not this stack's: mark it as external, or rename it"
             ));

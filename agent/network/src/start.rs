@@ -16,7 +16,7 @@ use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::container_dns::Resolvers;
-use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
+use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
 use crate::deny_list::DenyListWriter;
 use crate::dns_policy::DnsObserver;
@@ -77,7 +77,7 @@ pub async fn start(
     let (sinks, reports) = Sinks::new(mtu, upstreams);
     let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
     let dns = skep_dns::Server::start(
-        (RESOLVER, resolv_conf::DNS_PORT).into(),
+        (RESOLVER, DNS_PORT).into(),
         sinks.dns.subscribe(),
         sinks.name_servers.subscribe(),
         Some(dns_observer.clone()),

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use skep_model::api::stack::{StackCheck, UnrecordedVolume, UnrecordedVolumes};
 use skep_model::id::object_id;
 use skep_model::{
-    Change, Command, CreateNetwork, CreateService, Labels, NetworkSpec, RemoveService, ServiceSpec,
-    UpdateService, predefined,
+    Change, Command, CreateNetwork, CreateService, Labels, NetworkSpec, RemoveService, STACK_LABEL,
+    ServiceSpec, UpdateService, predefined,
 };
 use skep_orchestrator::check::validate_change;
 use skep_orchestrator::labels::Scope;
@@ -24,8 +24,6 @@ use crate::events::now;
 use crate::response::{ApiResult, bad_request, decode, ok, read_skep_json};
 use crate::volumes::all_nodes::NodeClient;
 use crate::{Api, labels};
-
-const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
 
 /// The Engine's response to `GET /volumes`.
 #[derive(Default, Deserialize)]
@@ -91,7 +89,7 @@ fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> 
     // Only a service of the same stack is updated. If another stack has a service of this name, the names
     // conflict.
     let old = state.service_named(&spec.name).cloned();
-    let old = old.filter(|old| old.spec.labels.get(NAMESPACE_LABEL) == spec.labels.get(NAMESPACE_LABEL));
+    let old = old.filter(|old| old.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL));
     labels::check_service(api, &spec, old.as_ref().map(|old| &old.spec))?;
     if let Some(text) = dns_zones::port_conflict_for_service(state, &spec) {
         return Err(bad_request(text));

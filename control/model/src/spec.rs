@@ -22,6 +22,9 @@ mod mode;
 pub use generic_resource::GenericResource;
 pub use mode::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
 
+/// The label with the name of an object's stack. `docker stack deploy` sets it.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
 /// The name and labels of a service, as stored in each of its tasks.
 #[derive(Clone, PartialEq, Message)]
 pub struct Annotations {

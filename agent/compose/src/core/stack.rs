@@ -9,8 +9,6 @@ use skep_model::{IpamConfig, Labels, SecretOrConfigKind, SecretOrConfigSpec, Ser
 
 use super::project::Condition;
 
-/// The label by which `docker stack` finds the objects of a stack.
-pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
 /// The label that holds a service's image name, as written in the Compose file.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 /// The label by which Compose finds the objects of a project.

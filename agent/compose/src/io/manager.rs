@@ -13,11 +13,13 @@ use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
 use skep_model::api::stack::{StackCheck, UnrecordedVolumes};
 use skep_model::api::volumes::VolumeList;
-use skep_model::{SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId};
+use skep_model::{
+    STACK_LABEL, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId,
+};
 
 use crate::core::image::Distribution;
 use crate::core::project::Project;
-use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
+use crate::core::stack::{NetworkRequest, Stack};
 use crate::core::swarm::Swarm;
 
 const LOG_LINES: usize = 10;
@@ -73,7 +75,7 @@ pub async fn unrecorded_volumes() -> anyhow::Result<UnrecordedVolumes> {
 }
 
 fn stack_label(stack: &str) -> [String; 1] {
-    [format!("{NAMESPACE_LABEL}={stack}")]
+    [format!("{STACK_LABEL}={stack}")]
 }
 
 pub async fn services(stack: &str) -> anyhow::Result<Vec<Service>> {

@@ -13,10 +13,10 @@ mod yaml;
 mod tests;
 
 use serde_json::{Value, json};
+use skep_model::STACK_LABEL;
 
 use self::declarations::Declarations;
 use self::values::{put, remaining, text};
-use super::service_groups::STACK_LABEL;
 
 /// A stack file, and what the file cannot express.
 #[derive(Debug)]

@@ -4,11 +4,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use skep_model::ServiceId;
+use skep_model::{STACK_LABEL, ServiceId};
 use skep_orchestrator::state::{ClusterState, networks_of};
-
-/// The label with the name of the stack that an object belongs to.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// A set of stacks and standalone services that are connected through overlay networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -22,3 +22,4 @@ pub const VXLAN_PORT: u16 = 4789;
 pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
 pub const MIN_MTU_V6: u32 = 1280;
+pub const DNS_PORT: u16 = 53;

@@ -22,11 +22,11 @@ use skep_model::{
     ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
 };
 
+use crate::core::constants::DNS_PORT;
 use crate::core::policy::{self, Isolation};
 
 /// Docker's embedded resolver, in each container that is on a user-defined network.
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-const DNS_PORT: u16 = 53;
 
 /// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local
 /// containers, by address.

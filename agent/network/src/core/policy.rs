@@ -10,7 +10,7 @@ use skep_ebpf_loader::{
 };
 use skep_model::{
     Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkId, NetworkIsolation,
-    PolicyViolation, PublishMode, TaskAssignment, TaskState, WorkloadAssignment, v4,
+    PolicyViolation, PublishMode, STACK_LABEL, TaskAssignment, TaskState, WorkloadAssignment, v4,
 };
 use skep_orchestrator::labels::policy_rules::{self, Destination, Source, full_names};
 use skep_orchestrator::network::allow_list;
@@ -20,7 +20,6 @@ use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::hash::hash64;
 use crate::core::published_ports::protocol_of;
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
 
 fn service_identity(name: &str) -> u64 {

@@ -13,14 +13,14 @@ use socket2::{Domain, Socket, Type};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::constants::RESOLVER;
+use crate::core::constants::{DNS_PORT, RESOLVER};
 use crate::core::driver_records::EndpointRecord;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
 use crate::core::published_ports::{Port, protocol_name};
 use crate::io::port_owner::PortOwners;
 use crate::io::port_proxy::Proxy;
-use crate::io::resolv_conf::{DNS_PORT, STUB_RESOLVER};
+use crate::io::resolv_conf::STUB_RESOLVER;
 
 const BACKLOG: i32 = 1024;
 /// The interval between attempts to bind a port that was just released. Such a port stays bound until its

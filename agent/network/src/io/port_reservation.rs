@@ -18,8 +18,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use skep_ebpf_loader::{GUARD_MARK, Protocol};
 use socket2::{Domain, Socket, Type};
 
+use crate::core::constants::DNS_PORT;
 use crate::core::published_ports::Port;
-use crate::io::resolv_conf::DNS_PORT;
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]

@@ -7,10 +7,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_model::DnsConfig;
 
+use crate::core::constants::DNS_PORT;
 use crate::core::resolv_conf;
 
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
-pub(crate) const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads
 /// [`SYSTEMD_PATH`] instead, as Docker does.

@@ -24,9 +24,6 @@ use super::dto::node::message;
 #[cfg(test)]
 mod tests;
 
-/// Label that `docker stack deploy` sets.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
-
 /// The swarm as the dashboard shows it at one moment.
 #[derive(Debug, Default)]
 pub struct Snapshot {

@@ -15,8 +15,6 @@ use crate::labels;
 use crate::secret_config::{MUTABLE_LABEL, check_replaceable, references, revisions};
 use crate::state::ClusterState;
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
-
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateSecretOrConfig) -> ApplyResult {
     let kind = c.kind();
     let name = &c.spec.name;

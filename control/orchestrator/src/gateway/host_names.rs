@@ -15,7 +15,6 @@ use skep_model::*;
 
 use crate::state::{ClusterState, networks_of};
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Labels with this suffix contain a URL that the gateway sends requests to.
 const AUTH_ADDRESS_SUFFIX: &str = ".forwardauth.address";
 /// The error for an ambiguous name lists at most this many services.

@@ -23,7 +23,6 @@ pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MAX_ZONES: usize = 8;
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// A node's report on where it serves DNS for the zones, and where it cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 
-use skep_model::{Labels, ServiceSpec, StringEnum};
+use skep_model::{Labels, STACK_LABEL, ServiceSpec, StringEnum};
 
 use crate::core::project::{Project, Service};
-use crate::core::stack::{NAMESPACE_LABEL, Report, Stack};
+use crate::core::stack::{Report, Stack};
 use crate::core::swarm::Swarm;
 
 /// The host on which the command runs.
@@ -72,7 +72,7 @@ impl Context<'_> {
 
     pub fn with_namespace(&self, labels: &Labels) -> Labels {
         let mut labels = labels.clone();
-        labels.insert(NAMESPACE_LABEL.to_string(), self.project.name.clone());
+        labels.insert(STACK_LABEL.to_string(), self.project.name.clone());
         labels
     }
 }

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use skep_model::api::stack::UnrecordedVolume;
-use skep_model::{ServiceMode, ServiceSpec};
+use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
 use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::context::{Context, pin_to, pinned_node};
-use crate::core::stack::{NAMESPACE_LABEL, PROJECT_LABEL};
+use crate::core::stack::PROJECT_LABEL;
 
 /// Constrains the service to the node that has its existing volumes, and returns the constraint.
 pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
@@ -72,7 +72,7 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let swarm = cx.swarm;
     let is_deployed = swarm.is_mounted(name);
     let found = swarm.volumes.volumes.iter();
-    let found = found.filter(|volume| volume.name == name && !volume.labels.contains_key(NAMESPACE_LABEL));
+    let found = found.filter(|volume| volume.name == name && !volume.labels.contains_key(STACK_LABEL));
     let found: Vec<&UnrecordedVolume> = found.collect();
     let is_from_compose = |volume: &UnrecordedVolume| volume.labels.contains_key(PROJECT_LABEL);
     let is_placed = !cx.service.deploy.placement.constraints.is_empty()

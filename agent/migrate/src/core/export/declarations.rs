@@ -6,10 +6,9 @@ use std::convert::identity;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use skep_model::{VNI_OPTION, predefined_name};
+use skep_model::{STACK_LABEL, VNI_OPTION, predefined_name};
 
 use super::values::{Setting, array_mut, put, remaining, take, take_key, text, translate, unless_zero};
-use crate::core::service_groups::STACK_LABEL;
 
 const NETWORK: &[Setting] = &[
     ("/Driver", "driver", identity),

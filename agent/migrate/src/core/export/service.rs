@@ -4,12 +4,12 @@
 use std::convert::identity;
 
 use serde_json::{Map, Value, json};
+use skep_model::STACK_LABEL;
 
 use super::declarations::Declarations;
 use super::values::{
     Setting, array_mut, cpus, duration, put, size, take, take_key, text, translate, unless_zero,
 };
-use crate::core::service_groups::STACK_LABEL;
 
 /// The label in which the CLI records the image as written in the stack file.
 const IMAGE_LABEL: &str = "com.docker.stack.image";

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use skep_host::core::prometheus::{Label, TextEncoder, seconds};
-use skep_model::{Service, TaskUsageStats};
+use skep_model::{STACK_LABEL, Service, TaskUsageStats};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 
 use super::node_exporter::HostStats;
-use super::swarm::{STACK_LABEL, mode};
+use super::swarm::mode;
 use crate::stats::io::MemoryUse;
 
 /// Labels whose names are generated at run time.

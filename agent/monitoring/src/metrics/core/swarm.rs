@@ -7,15 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_host::core::prometheus::{Label, TextEncoder};
 use skep_manager::LogStats;
-use skep_model::{Availability, Node, NodeState, Service, ServiceId, ServiceMode, TaskId, TaskState};
+use skep_model::{
+    Availability, Node, NodeState, STACK_LABEL, Service, ServiceId, ServiceMode, TaskId, TaskState,
+};
 use skep_orchestrator::health::{self, HealthIssue};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
 
 use super::access::unique_names;
-
-/// The label that `docker stack deploy` sets on a service.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The inputs of the swarm metrics that are not part of the replicated cluster state.
 #[derive(Clone, Debug, Default)]
