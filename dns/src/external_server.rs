@@ -20,9 +20,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::catalog;
 pub use crate::io::external::BindError;
 use crate::io::external::{Responder, Sockets};
+use crate::zone_catalog;
 use crate::zones::Zones;
 
 /// Delay between attempts to bind a port that another process holds.
@@ -81,7 +81,9 @@ impl ExternalServer {
     /// Sets the addresses to listen on and the zones to serve.
     pub fn update(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
         if let Some(channels) = &self.channels {
-            channels.catalog.send_replace(Arc::new(catalog::build(zones)));
+            channels
+                .catalog
+                .send_replace(Arc::new(zone_catalog::build(zones)));
             publish(&channels.addresses, addresses);
         }
     }

@@ -11,13 +11,13 @@ use hickory_proto::rr::RData;
 use hickory_server::zone_handler::Catalog;
 use skep_fuzz::{Format, Run, Target, reach};
 
-use crate::catalog;
 use crate::core::message::{
     Action, MAX_QUERY_SIZE, Request, Transport, UDP_PAYLOAD, is_format_error, respond, truncated_reply,
 };
 use crate::core::reply_cache::ReplyCache;
 use crate::core::upstream_cache::Cache;
 use crate::table::{Client, Table, Zone};
+use crate::zone_catalog;
 use crate::zones::{Entry, Port, SERVER, Zones};
 
 const OPEN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 5));
@@ -56,7 +56,7 @@ fn search_fuzz_dns() {
 
 fn start() -> Run {
     let table = Arc::new(table());
-    let catalog = catalog::build(zones());
+    let catalog = zone_catalog::build(zones());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
     let Action::Forward(request) = respond(&table, OPEN, query, Transport::Udp, 0) else {
@@ -156,7 +156,7 @@ fn query_from_inside(table: &Arc<Table>, query: &[u8]) {
 }
 
 async fn query_from_outside(catalog: &Catalog, query: &[u8]) {
-    if let Some(bytes) = catalog::respond(catalog, UNKNOWN_CLIENT, query, Transport::Udp).await {
+    if let Some(bytes) = zone_catalog::respond(catalog, UNKNOWN_CLIENT, query, Transport::Udp).await {
         let reply = check_reply(query, &bytes, Transport::Udp);
         assert!(
             !reply.metadata.recursion_available,

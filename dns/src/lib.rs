@@ -1,6 +1,6 @@
 //! The DNS server of each node: answers containers from a table of names, and forwards the rest.
-//! `core/lookup.rs` looks names up, `agent/network/src/core/dns_records.rs` decides which names exist, and
-//! `io/upstream.rs` has the timeouts for forwarding.
+//! `core/lookup.rs` looks names up, `agent/network/src/core/container_dns_table.rs` decides which names
+//! exist, and `io/upstream.rs` has the timeouts for forwarding.
 //!
 //! The crate knows nothing of services or Raft: the agent passes in complete tables. The modules, in reading
 //! order:
@@ -15,28 +15,28 @@
 //! read the table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the
 //! loopback interface of each container.
 //!
-//! hickory-server answers outside clients (`catalog.rs`), behind Skep's own listeners, which give each client
-//! a fair share. For containers, the server uses only hickory's message format, because the names that a
-//! container sees depend on the container and belong to no zone.
+//! hickory-server answers outside clients (`zone_catalog.rs`), behind Skep's own listeners, which give each
+//! client a fair share. For containers, the server uses only hickory's message format, because the names that
+//! a container sees depend on the container and belong to no zone.
 
-mod catalog;
 pub mod core;
+mod egress_observer;
 pub mod external_server;
 #[cfg(test)]
 mod fuzz;
 mod io;
 mod metrics;
-mod observer;
 mod query_handler;
 mod server;
 mod table;
+mod zone_catalog;
 pub mod zones;
 
 pub use self::core::egress::Egress;
+pub use egress_observer::{Observer, ResolvedName};
 pub use external_server::{ExternalServer, ListenStatus};
 pub use io::tcp_framing::round_trip_tcp;
 pub use io::upstream_socket::CONTAINER_QUERY_MARK;
 pub use metrics::{Counts, Outcome};
-pub use observer::{Observer, ResolvedName};
 pub use server::{Handle, Server, ServerError, Sockets};
 pub use table::{Client, ContainerResolver, StartingTask, Table, Zone};

@@ -14,9 +14,9 @@ use tracing::{debug, warn};
 
 use crate::core::egress::{self, Egress};
 use crate::core::message::{Action, Request, Transport, name_text, respond};
+use crate::egress_observer::{Observer, ResolvedName};
 use crate::io::upstream::{Upstream, query_container_resolver};
 use crate::metrics::{Counts, Outcome};
-use crate::observer::{Observer, ResolvedName};
 use crate::table::{ContainerResolver, Table};
 
 /// How a listener identifies its clients.

@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::egress_observer::Observer;
 use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
 use crate::metrics::Counts;
-use crate::observer::Observer;
 use crate::query_handler::{Origin, QueryHandler};
 use crate::table::Table;
 

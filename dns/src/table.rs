@@ -1,5 +1,6 @@
 //! The data that DNS answers are made from: the clients, their networks, and the names of each network.
-//! `agent/network/src/core/dns_records.rs` fills the table, and `core/lookup.rs` looks names up in it.
+//! `agent/network/src/core/container_dns_table.rs` fills the table, and `core/lookup.rs` looks names up in
+//! it.
 //!
 //! The agent always replaces the whole table, and never edits it.
 
@@ -35,7 +36,7 @@ pub struct Client {
     /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in
     /// lower case.
     pub links: BTreeMap<String, BTreeMap<String, String>>,
-    /// The identities of the client's service and stack. See [`Zone::audiences`].
+    /// The identities (name hashes) of the client's service and stack. See [`Zone::audiences`].
     pub identities: [u64; 2],
     /// The client's egress rules, if it has any.
     pub egress: Option<Arc<Egress>>,
@@ -63,8 +64,8 @@ pub struct Zone {
     /// `names`. Tasks of the same service always get these addresses, to find their peers. Other clients get
     /// them only if the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
-    /// On an isolated network, the identities that may see each address. An address without an entry is
-    /// visible to all clients.
+    /// On an isolated network, the services and stacks that may see each address, as in
+    /// [`Client::identities`]. An address without an entry is visible to all clients.
     pub audiences: BTreeMap<IpAddr, Arc<BTreeSet<u64>>>,
 }
 

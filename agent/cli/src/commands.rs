@@ -24,7 +24,6 @@ pub mod dns;
 pub mod explain;
 pub mod floating_ip;
 pub mod flows;
-pub mod forward;
 pub mod gateway;
 mod help;
 pub mod ingress;
@@ -35,9 +34,10 @@ pub mod man_pages;
 pub mod metrics;
 pub mod network_policy;
 pub mod network_test;
+pub mod port_forward;
 pub mod ps;
 pub mod restore;
-pub mod secret;
+pub mod secret_versions;
 pub mod stack;
 pub mod stats;
 pub mod status;
@@ -122,7 +122,7 @@ pub enum Command {
     /// Show who talks to whom, and which packets are dropped and why
     Flows(flows::Options),
     /// Forward local ports to a task on any node
-    Forward(forward::Options),
+    Forward(port_forward::Options),
     /// Check this host for problems, and suggest fixes (as root)
     Doctor(skep_doctor::Options),
     /// Show the agent's settings, and check the configuration file
@@ -177,7 +177,7 @@ pub enum Command {
     /// Replace or revoke the content of a secret or config
     Secret {
         #[command(subcommand)]
-        command: secret::SecretCommand,
+        command: secret_versions::SecretCommand,
     },
     /// Show or set where Prometheus metrics are served
     Metrics(metrics::Options),

@@ -6,7 +6,7 @@ mod commands;
 use std::process::ExitCode;
 
 use skep_docker::socket::takeover;
-use skep_host::io::memory::{disable_core_dumps, purge_eagerly};
+use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
 use skep_host::{docker_socket, logging, terminal};
 use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
@@ -14,8 +14,8 @@ use skep_node::{daemon, socket_relay};
 use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
     Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows,
-    forward, ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, secret, stack,
-    stats, status, swarm, upgrade, version, volume,
+    ingress, licences, man_pages, metrics, net, network_test, parse, port_forward, ps, restore,
+    secret_versions, stack, stats, status, swarm, upgrade, version, volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a
@@ -57,7 +57,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             logging::init(&log)?;
             runtime.block_on(socket_relay::run(socket, docker_socket::ENGINE_SOCKET.into()))
         }
-        Command::Shutdown => runtime.block_on(skep_node::shutdown::run()),
+        Command::Shutdown => runtime.block_on(skep_node::host_shutdown::run()),
         Command::Uninstall { keep: true, agent } => daemon::save_for_purge(&agent),
         Command::Uninstall { keep: false, agent } => {
             logging::init(&agent.log)?;
@@ -101,10 +101,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Explain(options) => runtime.block_on(explain::run(&options)),
         Command::Cron { command } => runtime.block_on(cron::run(command)),
-        Command::Secret { command } => runtime.block_on(secret::run(command)),
+        Command::Secret { command } => runtime.block_on(secret_versions::run(command)),
         Command::Metrics(options) => runtime.block_on(metrics::run(options)),
         Command::Dns { command } => runtime.block_on(dns::run(command)),
-        Command::Forward(options) => runtime.block_on(forward::run(options)),
+        Command::Forward(options) => runtime.block_on(port_forward::run(options)),
         Command::Alert { command } => runtime.block_on(alert::run(command)),
         Command::Ui(options) => runtime.block_on(dashboard::run(options)),
         Command::FloatingIp { command } => runtime.block_on(floating_ip::run(command)),

@@ -95,7 +95,8 @@ pub struct NetworkAttachment {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Network {
-    /// Not a `NetworkId`, because a local network has an id of the Engine.
+    /// This is not a `NetworkId`, because the network may be a local one, whose id comes from the Docker
+    /// Engine.
     pub id: String,
     pub name: String,
     pub scope: String,

@@ -4,7 +4,7 @@
 
 pub mod docker_api;
 pub mod endpoint;
-pub mod json;
+pub mod json_accessors;
 pub mod output;
 pub mod prompt;
 pub mod restore;
@@ -38,7 +38,8 @@ const IMAGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 type Connection = SendRequest<Full<Bytes>>;
 
-/// The last SSH connection, kept for the next request. Commands poll, and each login is slow and may prompt.
+/// The last SSH connection, kept for the next request. Commands poll the agent, and each SSH login is slow
+/// and may prompt the user.
 static IDLE: Mutex<Option<Connection>> = Mutex::const_new(None);
 
 pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
@@ -196,8 +197,9 @@ async fn exchange(
         .with_context(|| timeout_message(endpoint))?
 }
 
-/// Returns the selected endpoint. For SSH, first opens a connection unless one is idle. The login may wait
-/// for the user, so it must not count against the timeout of a request.
+/// Returns the selected endpoint. For an SSH endpoint, also opens a connection unless an idle one exists.
+/// This is a separate step because the login may wait for the user, which must not count against a request's
+/// timeout.
 async fn log_in() -> anyhow::Result<Endpoint> {
     let endpoint = Endpoint::current()?;
     if endpoint.is_remote() && IDLE.lock().await.is_none() {

@@ -46,7 +46,8 @@ pub fn prompt_hidden(question: &str) -> anyhow::Result<String> {
 
 /// Turns off the echo, calls `ask`, and reads one line. Returns `None` if the user presses Ctrl-C.
 ///
-/// Meanwhile, Ctrl-C ends the line and sends no signal. A signal would end the process with the echo off.
+/// While the echo is off, Ctrl-C only ends the line and sends no signal. A signal would end the process and
+/// leave the terminal without echo.
 fn read_hidden(
     terminal: BorrowedFd<'_>,
     input: impl BufRead,

@@ -1,7 +1,7 @@
 //! Sends a backup to the agent, which restores a swarm from it.
 
-use skep_model::restore::{AddressOptions, RestoreRequest};
-use skep_orchestrator::backup::BackupKey;
+use skep_model::recovery_requests::{AddressOptions, RestoreRequest};
+use skep_orchestrator::backup_file::BackupKey;
 
 use crate::{decode, post_long_running};
 

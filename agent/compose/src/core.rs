@@ -1,14 +1,14 @@
 //! The pure steps of a deployment: read the project, translate it, compare it with the swarm, and evaluate
 //! the progress of each service.
 
+pub mod desired_stack;
 pub mod diff;
 pub mod image;
 pub mod plan;
 pub mod progress;
 pub mod project;
 pub mod scalar;
-pub mod stack;
-pub mod swarm;
+pub mod swarm_state;
 #[cfg(test)]
 mod tests;
 pub mod translate;

@@ -9,20 +9,21 @@ use skep_host::{say, say_error};
 use skep_model::{STACK_LABEL, SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::{labels, local_image};
 
+use crate::core::desired_stack::{Report, Stack, StackService};
 use crate::core::image::{self, Distribution, ResolveImage};
 use crate::core::plan::{Step, obsolete_services};
-use crate::core::stack::{Report, Stack, StackService};
-use crate::core::swarm::Swarm;
+use crate::core::swarm_state::Swarm;
 use crate::core::translate::translate;
 use crate::core::unsupported;
 use crate::io::compose::Compose;
-use crate::io::files::Files;
 use crate::io::logins::Logins;
 use crate::io::manager;
+use crate::io::project_files::Files;
 use crate::options::Options;
 use crate::rollout;
 
-/// For each service, the changes that its spec does not show.
+/// For each service, the reasons for an update that a comparison of specs does not reveal, such as a rebuilt
+/// image.
 type Reasons = BTreeMap<String, Vec<String>>;
 
 /// Deploys the project, and waits until its services run and its jobs have completed.
@@ -177,8 +178,8 @@ async fn plan(
         if labels::flag(&service.spec.labels, local_image::LABEL) != Some(true) {
             let container = &mut service.spec.task.container;
             container.registry_auth = logins.header(&container.image)?;
-            // A login always causes an update. The stored login may have expired, and the API does not return
-            // it for comparison.
+            // A service with a registry login is always updated. The login that the swarm has stored may have
+            // expired, and the API does not return it for comparison.
             if container.registry_auth.is_some() {
                 reasons.push("the registry login is renewed".to_string());
             }

@@ -18,7 +18,7 @@ use crate::io::manager;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A service whose step has started, and whose progress is being tracked.
+/// A service whose deployment has started, and whose progress is being tracked.
 struct Tracked {
     progress: Progress,
     phase: Phase,

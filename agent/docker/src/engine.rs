@@ -13,14 +13,14 @@ use tokio::sync::watch;
 
 use crate::core::userns_remap::UsernsRemap;
 
-pub mod backups;
+pub mod backup_support;
 pub mod builtin_images;
 mod container_state;
 mod containers;
 pub mod create;
 mod events;
 mod exited_containers;
-pub mod image;
+pub mod image_pull;
 mod info;
 pub mod networks;
 pub mod shared_pulls;

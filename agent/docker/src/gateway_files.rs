@@ -67,7 +67,8 @@ impl GatewayFiles {
         Ok(self.program_dir.join(PROGRAM_NAME))
     }
 
-    /// `link` is a link to the binary in `/proc`.
+    /// Creates the directories, and installs the binary that `link` points to. `link` is a symlink in
+    /// `/proc`, such as [`RUNNING_BINARY`].
     fn install(&self, link: &Path) -> Result<(), FileError> {
         let _guard = self.install_lock.lock();
         for (dir, mode) in [

@@ -1,9 +1,9 @@
 //! Examines the host for `skep doctor`. Most files gather the facts for one file of `core/`.
 //!
-//! - [`backup`]: whether the nightly backup failed.
+//! - [`nightly_backup`]: whether the nightly backup failed.
 //! - [`engine`]: why Docker does not respond, and where it listens.
 //! - [`host`]: kernel, disks, time, ports, routes, the node's certificate.
 
-pub mod backup;
 pub mod engine;
 pub(crate) mod host;
+pub mod nightly_backup;

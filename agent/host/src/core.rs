@@ -5,6 +5,6 @@ pub mod address;
 pub mod cgroup;
 pub mod disk_space;
 pub mod iptables;
-pub mod nat;
+pub mod nat_addresses;
 pub mod node_addresses;
 pub mod prometheus;

@@ -4,6 +4,6 @@ pub mod cgroup;
 pub mod firewall;
 pub mod hook;
 pub mod http_client;
-pub mod memory;
+pub mod process_memory;
 pub mod system;
 pub mod systemd;

@@ -17,4 +17,4 @@ pub mod logging;
 pub mod options;
 pub mod setting;
 pub mod terminal;
-pub mod time;
+pub mod time_format;

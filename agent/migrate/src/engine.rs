@@ -7,7 +7,7 @@
 mod agent_api;
 mod disaster_recovery;
 mod docker_daemon;
-mod downtime;
+mod downtime_probe;
 mod drain;
 mod encrypted_state;
 mod engine_api;
@@ -17,12 +17,12 @@ mod multi_host;
 mod options;
 mod prune_holds;
 mod retry;
-mod reverse_sync;
 mod single_host;
 mod single_host_undo;
 mod status_report;
 mod swarm_dir_backup;
 mod swarm_reader;
+mod undo_writer;
 mod verify;
 
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ use anyhow::ensure;
 use skep_client::restore::AddressArgs;
 use skep_host::io::system::hostname;
 use skep_host::say;
-use skep_model::restore::AddressOptions;
+use skep_model::recovery_requests::AddressOptions;
 
 use self::docker_daemon::{docker_swarm_dir, is_in_docker_swarm};
 use self::multi_host::{MigrationRecord, SshOptions};
@@ -152,7 +152,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             multi_host::run(swarm_dir, reader, ssh, consent, host).await
         }
         MigrateCommand::Status { key_file, ssh } => status(key_file, ssh).await,
-        MigrateCommand::Serve => multi_host::serve::run().await,
+        MigrateCommand::Serve => multi_host::request_handler::run().await,
         MigrateCommand::Undo { options, ssh } => {
             let swarm_dir = docker_swarm_dir().await;
             match MigrationRecord::path(&swarm_dir).exists() {
@@ -203,7 +203,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", plan_output::render(&old, &translated));
     if is_local && old.nodes.len() == 1 {
-        match downtime::estimate_in_place(&translated.backup.state).await {
+        match downtime_probe::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
                 inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
                 say!("{}\n", pause.summary());

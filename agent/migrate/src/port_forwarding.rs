@@ -65,7 +65,8 @@ pub async fn clear() -> anyhow::Result<()> {
     if send_request(None).await.is_err() {
         forwarder::remove(&state_dir()?).await?;
     }
-    // Send the request again, because an agent that started meanwhile may have loaded the table.
+    // Ask the agent once more to remove the table. An agent that started after the first request may have
+    // loaded the table before its file was removed.
     match send_request(None).await {
         Ok(reply) => reply.map(drop).map_err(|reason| anyhow!(reason)),
         Err(_) => Ok(()),

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use skep_model::{Cluster, Timestamp};
 
-use crate::core::store::{Files, Store, StoreError, UnconfirmedPolicy};
 use crate::core::swarmkit::OldSwarm;
+use crate::core::swarmkit_store::{Files, Store, StoreError, UnconfirmedPolicy};
 use crate::core::translate::{TranslateOptions, Translation, node_named, translate};
 
 const ENGINES: [&str; 2] = ["debian-12", "debian-13"];

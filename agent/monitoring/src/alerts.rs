@@ -171,8 +171,8 @@ async fn query_disks(
     found.filter_map(|result| async { result }).collect().await
 }
 
-/// Adds the result of a poll. A node that missed the poll keeps its last measurement. Otherwise its full disk
-/// would count as resolved before the next poll.
+/// Merges newly `polled` disk usage into `known`, and drops the nodes that no longer exist. A node that did
+/// not respond keeps its last measurement, so that an alert about its full disk is not resolved by mistake.
 fn merge_disks(
     known: &mut BTreeMap<NodeId, Disks>,
     polled: BTreeMap<NodeId, Disks>,

@@ -5,7 +5,7 @@
 //! | `/metrics` | this node, and the tasks on it by service: [`core::node`] |
 //! | `/metrics/swarm` | on managers: nodes, services, managers, certificates: [`core::swarm`] |
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
-//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::access`] |
+//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::access_and_targets`] |
 //!
 //! Nothing is counted while metrics are off. `control/orchestrator/src/metrics_settings.rs` defines the
 //! setting. If the port is in use, binding is retried periodically.

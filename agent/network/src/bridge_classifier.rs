@@ -53,8 +53,8 @@ async fn classify(
     }
     let networks = engine.bridge_networks().await?;
     let snapshot = driver.links().snapshot().await?;
-    // A bridge that Docker removed during the delay must not be recorded as foreign, because Docker may
-    // create it again under the same name.
+    // Record only the bridges that still exist as foreign (not Docker's). A bridge that has vanished during
+    // `SETTLE_DELAY` may have been Docker's, and Docker may create it again under the same name.
     foreign.retain(|name| !networks.contains_key(name) && snapshot.bridges.contains(name));
     let gwbridge = networks
         .into_iter()

@@ -49,7 +49,7 @@ const RECV_BUFFER_SIZE: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConnectivityReport {
-    /// The faults that this node reports itself. These are all faults except those in `outbound`.
+    /// The faults that this node reports to the managers: all known faults except those in `outbound`.
     pub findings: Vec<Finding>,
     /// The faults in traffic from this node to other nodes.
     pub outbound: BTreeSet<ConnectivityFault>,

@@ -18,8 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::io::container_sockets::{self, SandboxError};
 
-/// How often a new container's network namespace is polled at first. Older Engines create the namespace only
-/// after their network drivers have responded, and start the container's process tens of milliseconds later.
+/// How often to check whether a new container's network namespace exists, during `FAST_POLL_DURATION`. The
+/// interval is short because DNS must work when the container's process starts. Older Engines create the
+/// namespace only tens of milliseconds before that, after their network drivers have responded.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,8 +74,8 @@ impl Resolvers {
         self.shared.statuses.subscribe()
     }
 
-    /// Starts resolvers for new containers, and stops those of containers that are gone. The server must
-    /// already have `table`.
+    /// Starts resolvers for new containers, and stops the resolvers of containers that are gone. Give `table`
+    /// to the DNS server before this call.
     pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
         let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {

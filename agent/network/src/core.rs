@@ -18,7 +18,7 @@
 //! - [`problems`]: problems of the node's network, and their remedies.
 //! - [`allow_lists`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`deny_list`]: the clients that are exempt from bans, and the firewall table for bans.
-//! - [`source_ports`]: keeps outgoing connections from using published ports.
+//! - [`source_port_remap`]: keeps outgoing connections from using published ports.
 //! - [`flow_table_warning`]: decides when the flow table is nearly full.
 //! - [`tunnel`]: the peers and keys of encrypted networks, and key rotation.
 //! - [`connectivity`]: finds broken paths to other nodes.
@@ -26,8 +26,8 @@
 //! - [`policy`]: compiles isolation, and ingress and egress rules.
 //! - [`datapath_tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
-//! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
-//! - [`floating_ips`]: chooses the interface for each floating IP.
+//! - [`container_dns_table`], [`dns_zones`]: the names that containers and external clients can resolve.
+//! - [`floating_ip_placement`]: chooses the interface for each floating IP.
 //! - [`firewall`]: the text of the node's nftables table.
 //! - [`iptables_rules`]: Skep's rules in the iptables chains of other programs.
 //! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from
@@ -39,7 +39,7 @@
 //! - [`nft_samples`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`firewall_errors`]: shortens the errors of `nft` and `iptables` to one line.
 //! - [`resolv_conf`], [`proc_net_tcp`]: a container's `/etc/resolv.conf`, and its open sockets.
-//! - [`address_set`], [`hash`], [`nft_syntax`]: helpers of the other modules.
+//! - [`address_set`], [`name_hash`], [`nft_syntax`]: helpers of the other modules.
 
 pub mod address_set;
 pub(crate) mod allow_lists;
@@ -47,23 +47,23 @@ pub(crate) mod bridges;
 pub mod connectivity;
 pub mod constants;
 pub(crate) mod container_dns_redirect;
+pub mod container_dns_table;
 pub(crate) mod container_notrack;
 pub(crate) mod datapath_tables;
 pub(crate) mod deny_list;
 pub(crate) mod dns_rate_limit;
-pub mod dns_records;
 pub(crate) mod dns_zones;
 pub mod driver_records;
 pub(crate) mod firewall;
 pub(crate) mod firewall_errors;
-pub(crate) mod floating_ips;
+pub(crate) mod floating_ip_placement;
 pub(crate) mod flow_summary;
 pub(crate) mod flow_table_warning;
-pub(crate) mod hash;
 pub mod host_ports;
 pub(crate) mod ingress_ipv6;
 pub(crate) mod iptables_rules;
 pub mod links;
+pub(crate) mod name_hash;
 pub(crate) mod nft_events;
 pub(crate) mod nft_samples;
 pub(crate) mod nft_syntax;
@@ -76,6 +76,6 @@ pub mod proc_net_tcp;
 pub mod published_ports;
 pub mod resolv_conf;
 pub(crate) mod router_containers;
-pub(crate) mod source_ports;
+pub(crate) mod source_port_remap;
 pub mod tunnel;
 pub(crate) mod uplinks;

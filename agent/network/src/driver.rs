@@ -28,8 +28,8 @@ use crate::core::links::Snapshot;
 use crate::io::container_sockets;
 use crate::io::driver_records_file::RecordsFile;
 use crate::io::host_ports::{HostPorts, PortError};
+use crate::io::ipv6_port_proxy::{Aliases, Proxy};
 use crate::io::links::{LinkError, Links};
-use crate::io::port_proxy::{Aliases, Proxy};
 use crate::{DesiredNetworkState, container_dns, tunnel};
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just

@@ -19,8 +19,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// The pause after a round of announcements is at least this multiple of the round's duration, because a
 /// round reads all flows.
 const PAUSE_FACTOR: u32 = 4;
-/// A round of announcements that a change triggered is repeated after this delay, because other nodes may
-/// apply the change later than this node.
+/// After a change, the flows are announced a second time after this delay, because other nodes may apply the
+/// change later than this node.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs a round of announcements after each update of `routes`, forever. `problem` is set while rounds fail.

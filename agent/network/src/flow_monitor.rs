@@ -68,7 +68,7 @@ impl Network {
             loop {
                 match dns_events.try_recv() {
                     Ok(event) => aggregator.add_dns(event),
-                    // Flows are samples, so lost events do no harm.
+                    // `skep flows` shows only samples, so it does no harm if some DNS events are lost.
                     Err(TryRecvError::Lagged(_)) => {}
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
@@ -93,8 +93,8 @@ impl Network {
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_stale() {
-                // The old watch must be dropped first, because dropping it later would also stop the new
-                // watch.
+                // Dropping a watch turns off the eBPF programs' packet reports. So drop the old watch before
+                // starting the new one.
                 drop(watch);
                 match self.start_flow_watch().await {
                     Ok(next) => watch = next,

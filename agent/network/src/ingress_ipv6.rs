@@ -55,9 +55,9 @@ impl IngressIpv6 {
         }
     }
 
-    /// Adds and removes IPv6 addresses, and returns a copy of `locals` that includes these addresses. The
-    /// data plane must be updated afterwards, so that no client reaches a new task before the task has its
-    /// address.
+    /// Adds and removes the containers' IPv6 addresses, and returns a copy of `locals` that includes these
+    /// addresses. Call this before updating the data plane, so that no client reaches a new task before the
+    /// task has its address.
     pub async fn sync(
         &mut self,
         assignments: &Assignments,
@@ -66,7 +66,8 @@ impl IngressIpv6 {
         snapshot: &Snapshot,
         problems: &mut Problems,
     ) -> BTreeMap<String, ConnectedEndpoint> {
-        // Docker disables IPv6 on a container's interface before it sets the interface up.
+        // Configure only interfaces that are up. Docker disables IPv6 on a container's interface before it
+        // sets the interface up, which would remove an address that was added earlier.
         let running = snapshot.links.iter().filter(|link| link.running);
         let running: BTreeSet<u32> = running.map(|link| link.index).collect();
         self.configured.retain(|ifindex, _| running.contains(ifindex));

@@ -32,7 +32,7 @@ pub mod gateway;
 mod ingress_ipv6;
 mod inputs;
 pub mod io;
-mod local_networks;
+mod local_docker_networks;
 mod reconciler;
 mod start;
 mod teardown;
@@ -159,8 +159,8 @@ impl Network {
         self.probe.alive.clone()
     }
 
-    /// Whether this node reaches no other node: each is either marked as dead or does not respond to probes.
-    /// The dead marks alone are not enough, because an isolated node never marks others as dead.
+    /// Whether this node reaches no other node: every other node is marked as dead or does not respond to
+    /// probes. The second condition is needed because an isolated node never marks other nodes as dead.
     pub fn is_isolated(&self) -> bool {
         let alive = self.probe.alive.borrow().clone();
         let faults = self.probe.path_faults.borrow().clone();

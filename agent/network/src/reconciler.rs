@@ -93,8 +93,8 @@ impl NetworkReconciler {
         let mut link_due = None;
         let mut link_pause = LINK_DEBOUNCE;
         let mut desired_open = true;
-        // The floating IP, firewall and tunnel tasks stop before this task. Each flag says whether one of
-        // them still runs.
+        // At shutdown, the floating IP, firewall and tunnel tasks stop before this task. Each flag becomes
+        // `false` when that task's channel closes.
         let mut floating_ip_open = true;
         let mut firewall_open = true;
         let mut tunnel_open = true;

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use skep_ebpf_loader::Datapath;
 use skep_failover::{Probe, ProbeConfig};
 use skep_host::error_format::chain;
-use skep_host::io::memory;
+use skep_host::io::process_memory;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,7 +35,7 @@ use crate::io::links::Links;
 use crate::io::namespace::Namespace;
 use crate::io::port_reservation::PortGuards;
 use crate::io::wireguard_key_file::KeyFile;
-use crate::io::{container_ipv6_default_route, resolv_conf, sysctl};
+use crate::io::{container_ipv6_default_route, host_dns_settings, sysctl};
 use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
 use crate::{
     DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridge_classifier,
@@ -68,12 +68,12 @@ pub async fn start(
         .ensure_node_links(&namespace, config.data_path_port, mtu)
         .await?;
     let datapath = block_in_place(|| Datapath::open(datapath_config(&config, links), config.hook))?;
-    memory::trim();
+    process_memory::trim();
     let flows = Arc::new(datapath.flow_tables()?);
     let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
     container_ipv6_default_route::resume(driver.connected_endpoints()).await;
-    let upstreams = resolv_conf::upstreams()?;
+    let upstreams = host_dns_settings::upstreams()?;
     let (sinks, reports) = Sinks::new(mtu, upstreams);
     let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
     let dns = skep_dns::Server::start(

@@ -12,7 +12,7 @@ use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::Datapath;
 
 use crate::core::constants::NAMESPACE_FILE;
-use crate::core::floating_ips::Placements;
+use crate::core::floating_ip_placement::Placements;
 use crate::floating_ip::core::address_plan::plan_changes;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interface_addresses::Interfaces;

@@ -183,8 +183,8 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(problem_message(&error));
-                // Keep the peers' previous tunnel addresses, so that packets are still sent only to the
-                // tunnel while the device is down.
+                // Keep the peers' previous tunnel addresses. The data plane then keeps sending encrypted
+                // networks' packets into the tunnel, even while the WireGuard device is down.
                 state.addresses = before.addresses;
             }
         }

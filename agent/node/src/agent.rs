@@ -23,7 +23,7 @@ use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_host::error_format::chain;
-use skep_host::io::{memory, system, systemd};
+use skep_host::io::{process_memory, system, systemd};
 use skep_host::options::Options;
 use skep_manager::Clock;
 use skep_migrate::port_forwarding;
@@ -67,7 +67,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     create_private_dir(&options.state_dir)?;
     let memory = system::memory()?;
-    // Bind first: if another agent is running, this one must fail before it replaces the driver's socket.
+    // Bind the API sockets before starting the network driver. If another agent is running, this process must
+    // fail here, before it replaces that agent's driver socket.
     let listener = listen(&options.socket)?;
     let from_relay = bind(&relay_socket(&options.socket))?;
     skep_volume::freezer::thaw_recorded(options.socket.parent().unwrap_or(Path::new("")));
@@ -168,7 +169,8 @@ fn report_migration_only_status(problem: Option<&str>) {
 /// would start an Engine that somebody has stopped on purpose.
 async fn wait_for_swarm_mode_exit(data_root: &Path) {
     let state = data_root.join("swarm/docker-state.json");
-    // An Engine that is still joining a swarm has not written this file yet, so wait a while.
+    // An Engine that is still joining a swarm has not written `docker-state.json` yet. Wait a while, so that
+    // the missing file is not mistaken for the end of Swarm mode.
     if !state.exists() {
         tokio::time::sleep(ENGINE_RETRY_DELAY).await;
     }
@@ -196,7 +198,7 @@ async fn run_daemon(daemon: Arc<Daemon>) -> Infallible {
     }
     notify(&[NotifyState::Ready]);
     tracing::info!("ready");
-    tokio::spawn(memory::trim_periodically());
+    tokio::spawn(process_memory::trim_periodically());
     let mut line = String::new();
     loop {
         let current = status_line(&daemon.membership());

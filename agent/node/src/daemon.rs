@@ -20,25 +20,25 @@ use crate::state::{AgentContext, MemberChannels};
 mod address_change;
 mod api;
 mod applied_index_report;
-mod attach;
 mod damaged_state;
 mod errors;
 mod force_new_cluster;
 mod forward_to_task;
-mod interfaces;
 mod join;
 mod leave;
 mod leave_notification;
+mod network_attach;
 mod node_problems;
-mod reconnect;
-mod restart;
-mod restore;
+mod resume_after_restart;
 mod status_endpoints;
+mod stored_addresses;
+mod swarm_reconnect;
+mod swarm_restore;
 mod uninstall;
 mod warnings;
 
 pub use address_change::watch as watch_address;
-pub use restart::resume;
+pub use resume_after_restart::resume;
 pub use uninstall::{save_for_purge, uninstall};
 
 /// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they

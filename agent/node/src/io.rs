@@ -1,9 +1,9 @@
 //! The node's own files in the state directory, and what it reads from the kernel.
 
 pub mod assignment_cache;
+pub mod container_sockets;
 pub mod dynamic_ports;
 pub mod interface_record;
 pub mod local_networks;
 pub mod nat;
 pub mod seen_raft_index;
-pub mod sockets;

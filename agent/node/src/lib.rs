@@ -8,7 +8,7 @@
 //! | [`member`] | starts and stops the async tasks that run while the node is in a swarm |
 //! | [`session`] | receives assignments from the leader, and reports the status of the node and its tasks |
 //! | [`reconciler`] | creates, starts, stops and removes containers until they match the assignments |
-//! | [`images`] | fetches images that are in no registry from other nodes |
+//! | [`image_fetcher`] | fetches images that are in no registry from other nodes |
 //! | [`state`] | the channels between those tasks |
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
@@ -19,14 +19,14 @@
 pub mod agent;
 mod core;
 pub mod daemon;
-mod images;
+pub mod host_shutdown;
+mod image_fetcher;
 mod io;
-mod logs;
 mod member;
 mod reconciler;
 mod reverse_tunnel;
+mod service_logs;
 mod session;
-pub mod shutdown;
 pub mod socket_relay;
 pub mod state;
 mod state_dir_health;

@@ -14,10 +14,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::core::condition::Component;
-use crate::images::ImageFetcher;
+use crate::image_fetcher::ImageFetcher;
 use crate::io::{local_networks, nat};
-use crate::logs::LogStreamer;
 use crate::reverse_tunnel::TunnelOpener;
+use crate::service_logs::LogStreamer;
 use crate::state::{AgentContext, MemberChannels};
 use crate::{reconciler, session};
 
@@ -75,8 +75,8 @@ impl Member {
         if let Some(nat) = nat::load_current(&context.state_dir) {
             channels.set_nat(nat);
         }
-        // Report the cached addresses until the network is up, so that other nodes do not remove them from
-        // their network policy.
+        // Until the network is up, report the `other_addresses` that the cached assignments list for this
+        // node. Otherwise other nodes would remove these addresses from their network policy.
         if let Some(cached) = start.desired.assignments.peers.get(&channels.node_id) {
             channels
                 .reporter()
@@ -117,8 +117,8 @@ impl Member {
         let desired = channels.desired.subscribe();
         let network = channels.network.subscribe();
         let is_new = desired.borrow().assignments.is_empty();
-        // These two tasks are not aborted at shutdown but stop by themselves, because some of their steps
-        // must not be cut short.
+        // The reconciler and the role task are not aborted at shutdown, because some of their steps must not
+        // be cut short. They stop by themselves.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
             channels: reconciler::Channels::new(&channels),
             engine: engine.clone(),

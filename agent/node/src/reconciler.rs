@@ -36,7 +36,7 @@ use crate::core::condition::Component;
 use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::stale_files::stale_tasks;
-use crate::images::ImageFetcher;
+use crate::image_fetcher::ImageFetcher;
 
 mod call_limiter;
 mod channels;
@@ -391,9 +391,10 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Handles one container event. An exit is recorded from the event itself, unless the result of an
-    /// earlier inspection could still overwrite it. An inspection would be slow: after reporting an exit, the
-    /// Engine does not respond to inspections until it has torn down the container's network.
+    /// Handles one container event. Most events trigger an inspection. An exit is recorded directly, because
+    /// the Engine responds to inspections only after it has torn down the exited container's network. But if
+    /// an inspection is already in flight, its outdated result could overwrite the exit, so the container is
+    /// inspected again.
     fn handle_event(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");

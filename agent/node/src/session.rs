@@ -19,8 +19,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::core::task_reports::SentStatuses;
 use crate::io::seen_raft_index::SeenIndexFile;
-use crate::logs::LogStreamer;
 use crate::reverse_tunnel::TunnelOpener;
+use crate::service_logs::LogStreamer;
 use crate::state::{ConditionReporter, MemberChannels, SessionStatus};
 use crate::state_dir_health::Storage;
 
@@ -144,7 +144,8 @@ impl Session {
         let mut description = self.channels.description.clone();
         let mut statuses = self.channels.statuses.clone();
         let mut applied = self.channels.applied.clone();
-        // The session sends the current values when it connects, so only later changes count.
+        // A new session sends the current description, statuses and applied index when it connects. So the
+        // loop below only has to send later changes.
         description.mark_unchanged();
         statuses.mark_unchanged();
         applied.mark_unchanged();

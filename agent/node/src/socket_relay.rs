@@ -236,7 +236,8 @@ async fn refuse(mut client: UnixStream, message: &str) -> io::Result<()> {
     );
     client.write_all(response.as_bytes()).await?;
     client.shutdown().await?;
-    // Closing with an unread request body would give the client an error instead of the response (unix(7)).
+    // Drain the rest of the request. If the socket were closed with unread data, the client would get an
+    // error instead of the response (unix(7)).
     match timeout(LINGER_TIMEOUT, tokio::io::copy(&mut client, &mut sink())).await {
         Ok(read) => read.map(|_| ()),
         Err(_) => Ok(()),

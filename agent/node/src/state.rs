@@ -10,7 +10,7 @@ use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_ebpf_loader::Hook;
-use skep_host::core::nat::Nat;
+use skep_host::core::nat_addresses::Nat;
 use skep_host::docker_socket;
 use skep_host::setting::Setting;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
@@ -51,7 +51,7 @@ pub struct AgentContext {
     pub ingress_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
-    /// Set when the host is shutting down. See `shutdown.rs`.
+    /// Set when the host is shutting down. See `host_shutdown.rs`.
     pub is_shutting_down: watch::Sender<bool>,
     /// The settings that the agent was started with.
     pub settings: Arc<[Setting]>,
@@ -140,7 +140,8 @@ pub struct MemberChannels {
     /// The node's facts and problems. Every task writes its own, through a [`ConditionReporter`].
     pub condition: watch::Sender<Condition>,
     /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by
-    /// the session. If the queue is full, the oldest request is dropped, and the source connects again.
+    /// the session. If the queue is full, the oldest request is dropped, and the node that sends the volume
+    /// connects again.
     pub relays: broadcast::Sender<TunnelRequest>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,

@@ -4,9 +4,9 @@
 pub mod blocks;
 pub mod checksum;
 pub mod entry;
-pub mod index;
 pub mod path;
 pub mod recovery_point_time;
+pub mod standby_index;
 pub mod target_model;
 pub mod tree_diff;
 pub mod wire;

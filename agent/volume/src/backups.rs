@@ -2,21 +2,21 @@
 //! starts one async task for each job of this node, and removes what finished jobs have left. On the leader,
 //! it also starts the jobs that are due.
 //!
-//! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs`
-//!   holds their shared context.
+//! - `save.rs`, `restore.rs` and `trial_restore.rs` implement backups, restores and restore tests.
+//!   `job_context.rs` holds their shared context.
 //! - `other_swarms.rs` finds the volumes of a lost swarm.
 //! - All work on the repository runs in a separate process (`worker_client.rs`, `worker.rs`, `s3.rs`), and so
 //!   does the freeze (`freezer.rs`).
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
-mod job;
+mod job_context;
 pub mod other_swarms;
 mod restore;
-mod restore_test;
 mod s3;
 mod save;
 pub(crate) mod scratch;
+mod trial_restore;
 pub mod worker;
 pub(crate) mod worker_client;
 
@@ -40,7 +40,7 @@ use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
-use job::Job;
+use job_context::Job;
 use scratch::Scratch;
 use worker_client::Work;
 
@@ -113,7 +113,7 @@ async fn reconcile<J, S>(
 async fn sweep(store: &Store, assignments: Arc<Assignments>) -> Result<(), VolumeError> {
     for id in Scratch::job_ids(&store.state_dir)? {
         if !assignments.volume_jobs.contains_key(&id) {
-            store.engine.remove(&restore_test::container_name(&id)).await?;
+            store.engine.remove(&trial_restore::container_name(&id)).await?;
             Scratch::for_job(&store.state_dir, &id).clear().await?;
         }
     }
@@ -130,7 +130,7 @@ async fn run_job(job: Job) {
         let result = match requested.kind() {
             VolumeJobKind::Backup => save::run(&job).await,
             VolumeJobKind::Restore => restore::run(&job).await,
-            VolumeJobKind::Test => restore_test::run(&job).await,
+            VolumeJobKind::Test => trial_restore::run(&job).await,
             VolumeJobKind::Prune => prune(&job).await,
         };
         let truncate = |text: String| text.chars().take(MAX_REPORT_CHARS).collect::<String>();

@@ -4,10 +4,10 @@
 //! - `local/marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares
 //!   them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
-//! - `requests.rs` serves `skep volume choose` on a manager.
+//! - `choose_command.rs` serves `skep volume choose` on a manager.
 
+pub mod choose_command;
 pub mod prepare;
-pub mod requests;
 
 use std::path::PathBuf;
 use std::time::Duration;

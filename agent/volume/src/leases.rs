@@ -4,14 +4,14 @@
 //!
 //! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and
 //!   freezes the tasks when a lease expires. The watchdog is a separate process, so it also works while the
-//!   agent is down. `config.rs` defines the two files that the agent and the watchdog share. `supervisor.rs`
-//!   configures and restarts the watchdog.
+//!   agent is down. `watchdog_files.rs` defines the two files that the agent and the watchdog share.
+//!   `supervisor.rs` configures and restarts the watchdog.
 //! - For the volumes of other nodes, the agent is a witness (`witness_server.rs`).
 
-mod config;
 mod core;
 mod supervisor;
 pub mod watchdog;
+mod watchdog_files;
 mod witness_server;
 
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::process::volume_command;
-use config::{Files, LeaseConfig, WatchdogConfig};
+use watchdog_files::{Files, LeaseConfig, WatchdogConfig};
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {

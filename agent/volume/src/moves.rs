@@ -3,14 +3,14 @@
 //! reports each task's status to the managers.
 //!
 //! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They do I/O only through
-//! `host.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/data_dirs.rs`
+//! `node_io.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/data_dirs.rs`
 //! for the data's paths, and the crate `skep-storage` for the copy itself. `local/inventory.rs` measures
 //! volumes.
 //!
 //! An agent keeps no state of a move that it cannot reconstruct. After a restart, it resumes from the phase
 //! in its assignments and from the files on its disk.
 
-mod host;
+mod node_io;
 mod shared_steps;
 mod source;
 mod target;
@@ -24,7 +24,7 @@ use crate::context::NodeContext;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;
-use host::Host;
+use node_io::Host;
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext, listener: Listener) {

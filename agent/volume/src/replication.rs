@@ -2,18 +2,18 @@
 //! (`control/orchestrator/src/volume/replication.rs`). This file runs that planner on the leader, starts one
 //! async task for each replication of this node, and removes the standbys that the swarm has dropped.
 //!
-//! - `source.rs` decides when the source runs a round and when it reconnects. `rounds.rs` runs one round,
+//! - `source.rs` decides when the source runs a round and when it reconnects. `source_io.rs` runs one round,
 //!   with the freeze.
 //! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the
 //!   standbys on disk.
-//! - `requests.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs` makes
-//!   an automatic one safe.
+//! - `user_commands.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs`
+//!   makes an automatic one safe.
 
-pub mod requests;
-pub(crate) mod rounds;
 mod source;
+pub(crate) mod source_io;
 mod standby;
 pub mod store;
+pub mod user_commands;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ use crate::local::data_dirs::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;
-use rounds::RoundRunner;
+use source_io::RoundRunner;
 use store::StandbyStore;
 
 /// The minimum interval between two runs of the replication planner. In a large swarm, the interval grows to
@@ -116,7 +116,8 @@ async fn reconcile<C, S>(
             let gone = tasks.sync(&current.assignments.replications, |assignment| {
                 start(new, assignment)
             });
-            // If the managers were restored from a backup, a missing replication does not count as dropped.
+            // The swarm's generation changes when the managers are restored from a backup. They may then have
+            // forgotten a replication, so a missing one does not count as dropped.
             let gone = if generation.replace(new) == Some(new) {
                 gone
             } else {

@@ -8,7 +8,7 @@
 //! that represent them.
 
 pub(crate) mod default_route;
-mod rewrite;
+mod response_rewriter;
 mod task_filter;
 
 use hyper::StatusCode;
@@ -17,18 +17,18 @@ use skep_common::chain;
 use skep_model::AttachmentId;
 use skep_orchestrator::labels::Scope;
 
-use crate::core::container::{self, EndpointRequest, NewAttachment, TASK_LABEL};
+use crate::core::container_request::{self, EndpointRequest, NewAttachment, TASK_LABEL};
 use crate::core::engine_compat::{self, MULTIPLE_ENDPOINTS};
 use crate::core::name_lookup;
 use crate::core::query::{Query, encode};
 use crate::daemon::{ApiError, Membership};
 use crate::io::engine::read_json_response;
-use crate::overlays::{find_overlay, known_networks};
+use crate::overlay_lookup::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::remote_containers::{self, Caller, Location};
 use crate::response::{ApiResult, api_error, bad_request, json as json_response, lookup, read_bytes};
-use crate::{Api, labels};
-use rewrite::forward_and_rewrite;
+use crate::{Api, label_checks};
+use response_rewriter::forward_and_rewrite;
 
 pub async fn handle(
     api: &Api,
@@ -40,7 +40,7 @@ pub async fn handle(
     let [_, reference, action @ ..] = segments else {
         return proxy_request(api, call).await;
     };
-    // A manager that forwards a client's request has already located the container.
+    // If a manager forwarded this request, that manager has already found the container on this node.
     let is_found = matches!(call.request.extensions().get(), Some(Caller::Manager(_)));
     let location = match is_found {
         true => Location::Local(None),
@@ -98,21 +98,21 @@ async fn restart(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult 
 async fn create(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let bytes = read_bytes(call.request.body_mut()).await?;
     let mut body = serde_json::from_slice::<Value>(&bytes).ok();
-    body.iter_mut().for_each(container::normalize_create_keys);
-    let Some(mut body) = body.filter(container::is_create_body) else {
+    body.iter_mut().for_each(container_request::normalize_create_keys);
+    let Some(mut body) = body.filter(container_request::is_create_body) else {
         // Let the Engine report what is wrong with the body.
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
-    labels::check_json(api, Scope::PlainContainer, &body)?;
-    if container::redirect_socket(&mut body, &api.daemon.sockets()) {
+    label_checks::check_json(api, Scope::PlainContainer, &body)?;
+    if container_request::redirect_socket(&mut body, &api.daemon.sockets()) {
         tracing::info!(
             container = query.get("name"),
             "the container gets a different socket than it requested; set the label skep.docker-socket=engine to mount the Engine's"
         );
     }
-    let names = container::names(query.get("name"), &body);
+    let names = container_request::names(query.get("name"), &body);
     let mut attachments = Vec::new();
-    for endpoint in container::endpoint_requests(&body) {
+    for endpoint in container_request::endpoint_requests(&body) {
         let Some(network) = resolve_overlay(api, &endpoint.network).await? else {
             continue;
         };
@@ -166,12 +166,13 @@ async fn create_attached(
         return Err(bad_request(reason));
     }
     let is_old = engine < MULTIPLE_ENDPOINTS;
-    // Skip this if the primary network is an overlay, where the MAC address is derived from the IP address.
+    // An old Engine expects the MAC address on the container, not on its endpoint. Do not move the address if
+    // the primary network is an overlay, because an overlay derives the MAC address from the IP address.
     if is_old && mode_attachments.clone().next().is_none() {
         engine_compat::move_mac_address(&mut body);
     }
     if !attachments.is_empty() {
-        container::write_attachments(&mut body, attachments);
+        container_request::write_attachments(&mut body, attachments);
         // On newer Engines, put the network's name in `NetworkMode`. These Engines resolve `NetworkMode` at
         // every connect, and an id becomes stale when the node recreates the network. Older Engines need the
         // id, because they allow two networks with the same name.
@@ -191,7 +192,7 @@ async fn create_attached(
     if is_old {
         let mut mode_names: Vec<&str> = vec![&mode];
         mode_names.extend(mode_attachments.map(|attachment| attachment.name.as_str()));
-        deferred = container::split_endpoints(&mut body, &mode_names);
+        deferred = container_request::split_endpoints(&mut body, &mode_names);
     }
     let response = proxy_with_body(api, call, body.to_string().into_bytes()).await?;
     if (attachments.is_empty() && deferred.is_empty()) || response.status() != StatusCode::CREATED {
@@ -247,10 +248,11 @@ async fn finish_attachments(
     Ok(())
 }
 
-/// Resolves a network name or id to an overlay, for use with `attach`. Returns `None` if it is not an
-/// overlay. A worker does not know all overlays, so it returns an unknown reference unchanged.
+/// Resolves a network name or id to an overlay's id, for use with `attach`. Returns `None` if the network is
+/// not an overlay. A worker does not know all overlays. If neither the worker nor its Engine knows
+/// `reference`, this function returns `reference` unchanged, for the managers to resolve.
 pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String>, ApiError> {
-    if container::is_predefined(reference) {
+    if container_request::is_predefined(reference) {
         return Ok(None);
     }
     if let Some(overlay) = find_overlay(&known_networks(api.daemon.as_ref()), reference) {

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::dashboard_stream::shared_state::Watch;
-use crate::events::log::EventLog;
+use crate::events::history::EventLog;
 use crate::io::engine::Engine;
 use crate::remote_containers::Execs;
 use crate::resource_usage::cache::UsageCache;

@@ -1,10 +1,10 @@
 //! Pure functions of the API. `core/dto/` builds the responses, `unsupported.rs` rejects features that Skep
 //! does not have yet, and `version.rs` decides which API versions are accepted.
 
-pub(crate) mod container;
-pub(crate) mod dashboard;
+pub(crate) mod container_request;
 pub(crate) mod dashboard_load;
 pub(crate) mod dashboard_objects;
+pub(crate) mod dashboard_snapshot;
 pub(crate) mod dashboard_traffic;
 pub(crate) mod dto;
 pub(crate) mod engine_compat;
@@ -27,4 +27,4 @@ pub(crate) mod time;
 pub(crate) mod unsupported;
 pub(crate) mod version;
 pub(crate) mod versioned_options;
-pub(crate) mod volumes;
+pub(crate) mod volume_rows;

@@ -13,7 +13,7 @@ use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
-use skep_model::restore::{ReconnectRequest, RestoreRequest};
+use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
     Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, NetworkAssignment, NetworkId,
     NodeId, NodeUsageStats,

@@ -1,6 +1,6 @@
 //! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent
 //! events. Decides how often the state is read, and when a stalled client is disconnected.
-//! `core/dashboard.rs`, `core/dashboard_load.rs` and `core/dashboard_traffic.rs` build the content.
+//! `core/dashboard_snapshot.rs`, `core/dashboard_load.rs` and `core/dashboard_traffic.rs` build the content.
 //!
 //! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow
 //! reader gets fewer events, each with all changes since the previous event.
@@ -26,11 +26,11 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::dashboard::{
-    RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event,
-};
 use crate::core::dashboard_load::{self, Load, load};
 use crate::core::dashboard_objects::Objects;
+use crate::core::dashboard_snapshot::{
+    RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event,
+};
 use crate::core::dashboard_traffic::{self, Traffic};
 use crate::core::latest_value::Latest;
 use crate::core::query::Query;
@@ -202,7 +202,8 @@ async fn publish_load(api: &Api, updates: &Sender) {
                 }
                 before = Some(measured);
             }
-            // The manager is stopping. `publish_snapshots` detects that too.
+            // The manager is stopping. Keep running: `publish_snapshots` also notices the stop, and ends the
+            // publisher.
             Err(error) => tracing::debug!(error = %chain(&error), "no load for the dashboard"),
         }
         sleep(POLL_INTERVAL).await;
@@ -228,7 +229,7 @@ async fn publish_traffic(api: &Arc<Api>, updates: &Sender) {
         }
         sleep(POLL_INTERVAL).await;
     }
-    // The manager is stopping. `publish_snapshots` detects that too.
+    // The manager is stopping. Wait until `publish_snapshots` also notices the stop, and ends the publisher.
     std::future::pending().await
 }
 

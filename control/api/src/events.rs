@@ -2,7 +2,7 @@
 //! whenever a container is accessed from another node. Defines the filters, and decides when a slow client is
 //! disconnected.
 
-pub(crate) mod log;
+pub(crate) mod history;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::core::event::{Event, changes};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
-use crate::overlays::known_networks;
+use crate::overlay_lookup::known_networks;
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response as pass_stream};
 use crate::response::{ApiResult, BoxError, bad_request, channel_body, filters};
-use log::TimeRange;
+use history::TimeRange;
 
 /// The number of lines buffered for a slow client. While the buffer is full, the Engine's stream is not read.
-/// A client that falls more than [`log::HISTORY`] swarm events behind is disconnected, so that it
+/// A client that falls more than [`history::HISTORY`] swarm events behind is disconnected, so that it
 /// resubscribes.
 const CHANNEL_CAPACITY: usize = 64;
 const NO_LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);

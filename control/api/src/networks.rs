@@ -21,14 +21,14 @@ use skep_model::{
 };
 use skep_orchestrator::labels::Scope;
 
-use crate::core::container::is_predefined;
+use crate::core::container_request::is_predefined;
 use crate::core::dto::network::{driver_name, inspect as network_dto};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::core::{engine_compat, unsupported};
 use crate::daemon::ApiError;
 use crate::io::engine::read_json_response;
-use crate::overlays::{
+use crate::overlay_lookup::{
     find_overlay, find_overlay_by_prefix, known_networks, manager_for_scope, used_networks,
 };
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
@@ -36,7 +36,7 @@ use crate::response::{
     ApiResult, api_error, bad_request, empty, filters, json as json_response, not_implemented, ok,
     parse_json, require_manager, rpc_error,
 };
-use crate::{Api, labels};
+use crate::{Api, label_checks};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 
@@ -95,7 +95,7 @@ fn matches_filters(overlay: &NetworkAssignment, filters: &Filters, used: &dyn Fn
 async fn create(api: &Api, call: ApiRequest) -> ApiResult {
     let (call, bytes) = take_body(call).await?;
     let mut request: NetworkSpec = parse_json(&bytes)?;
-    labels::check(api, Scope::Network, &request.labels, None)?;
+    label_checks::check(api, Scope::Network, &request.labels, None)?;
     let taken = || {
         api_error(
             StatusCode::CONFLICT,

@@ -21,7 +21,7 @@ use crate::core::query::Query;
 use crate::response::{
     ApiResult, bad_request, empty, filters, json_array, lookup, ok, read_json, require_manager, version_index,
 };
-use crate::{Api, labels};
+use crate::{Api, label_checks};
 
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -130,7 +130,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
     let version = version_index(query, "node")?;
     let manager = require_manager(api.daemon.membership())?;
     let (_, node) = lookup(&manager, |state| name_lookup::node(state, reference)).await?;
-    labels::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
+    label_checks::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
     let role = spec.role();
     if role == Role::Worker && node.spec.role() == Role::Manager {
         manager.check_removal(node.raft_id).await?;

@@ -17,10 +17,10 @@ use crate::proxy::{ApiRequest, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, bad_request, ok, require_manager};
 use crate::{
-    Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
-    images, ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward,
-    resource_usage, secret_contents, secrets_configs, services, stack, swarm, swarm_backup, system, tasks,
-    upgrade, volumes,
+    Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, dns_zones, events, explain, flows,
+    gateway, ingress, join_tokens, local_images, logs, metrics_switch, networks, nodes, object_import,
+    policy, port_forward, resource_usage, secret_contents, secrets_configs, services, stack_preflight, swarm,
+    swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -83,7 +83,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             cron::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         (_, ["skep", "dns", "zones", rest @ ..]) => {
-            dns::handle(api, method.as_str(), rest, call.request.into_body()).await
+            dns_zones::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         (_, ["skep", collection @ ("secrets" | "configs"), name]) => {
             let kind = match *collection {
@@ -92,11 +92,11 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             };
             secret_contents::handle(api, kind, method.as_str(), name, call.request.into_body()).await
         }
-        ("GET", ["skep", "services", name, "image"]) => images::status(api, name).await,
+        ("GET", ["skep", "services", name, "image"]) => local_images::status(api, name).await,
         (_, ["skep", "images", reference]) => {
-            images::handle(api, method.as_str(), reference, &query, call.request.into_body()).await
+            local_images::handle(api, method.as_str(), reference, &query, call.request.into_body()).await
         }
-        ("POST", ["images", "prune"]) => images::prune(api, call).await,
+        ("POST", ["images", "prune"]) => local_images::prune(api, call).await,
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
         ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
@@ -108,13 +108,13 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             volumes::moves::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         ("POST", ["skep", "backups"]) => volumes::backups(api, call).await,
-        ("POST", ["skep", "metrics"]) => metrics::update_settings(api, call.request.into_body()).await,
+        ("POST", ["skep", "metrics"]) => metrics_switch::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "flow"]) => flows::stream_local(api).await,
         ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
         ("GET", ["skep", "watch"]) => dashboard_stream::stream(api, &query).await,
-        ("POST", ["skep", "ui"]) => dashboard::update_settings(api, call.request.into_body()).await,
-        ("POST", ["skep", "stack", "check"]) => stack::check(api, call.request.into_body()).await,
-        ("GET", ["skep", "stack", "volumes"]) => stack::volumes(api).await,
+        ("POST", ["skep", "ui"]) => dashboard_switch::update_settings(api, call.request.into_body()).await,
+        ("POST", ["skep", "stack", "check"]) => stack_preflight::check(api, call.request.into_body()).await,
+        ("GET", ["skep", "stack", "volumes"]) => stack_preflight::volumes(api).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
@@ -123,7 +123,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
             swarm_backup::handle(api, &segments[1..], call.request.into_body()).await
         }
-        ("POST", ["skep", "import"]) => migration::propose(api, call.request.into_body()).await,
+        ("POST", ["skep", "import"]) => object_import::propose(api, call.request.into_body()).await,
         ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
         ("GET", ["skep", "ingress"]) => ok(&api.daemon.floating_ips()),
         ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),

@@ -22,7 +22,7 @@ use crate::response::{
     ApiResult, bad_request, decode, empty, filters, json as json_response, lookup, not_implemented, ok,
     parse_value, read_bytes, read_json, require_manager,
 };
-use crate::{Api, labels};
+use crate::{Api, label_checks};
 
 /// The first API version that supports templates.
 const TEMPLATING_SINCE: ApiVersion = ApiVersion::v1(37);
@@ -109,7 +109,7 @@ async fn create(
     if has_driver && kind == SecretOrConfigKind::Secret {
         return Err(not_implemented("a secret driver"));
     }
-    labels::check(api, scope(kind), &spec.labels, None)?;
+    label_checks::check(api, scope(kind), &spec.labels, None)?;
     let id = SecretOrConfigId::from(object_id(rand::random()));
     let change = CreateSecretOrConfig {
         kind: kind.into(),
@@ -135,7 +135,7 @@ async fn update(
         name_lookup::secret_or_config(state, kind, reference)
     })
     .await?;
-    labels::check(api, scope(kind), &spec.labels, Some(&object.spec.labels))?;
+    label_checks::check(api, scope(kind), &spec.labels, Some(&object.spec.labels))?;
     let change = UpdateSecretOrConfig {
         kind: kind.into(),
         id: object.id.clone(),

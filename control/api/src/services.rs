@@ -17,7 +17,7 @@ use skep_orchestrator::swarm_summary::ServiceStatus;
 use skep_orchestrator::volume::moves;
 use skep_orchestrator::{check, gateway, service_defaults};
 
-use crate::core::container::is_predefined;
+use crate::core::container_request::is_predefined;
 use crate::core::dto::service::ServiceDto;
 use crate::core::local_image::Origin;
 use crate::core::query::Query;
@@ -28,7 +28,7 @@ use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
     lookup, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
 };
-use crate::{Api, images, labels};
+use crate::{Api, label_checks, local_images};
 
 /// The first API version that supports `?status`.
 const STATUS_SINCE: ApiVersion = ApiVersion::v1(41);
@@ -105,13 +105,13 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let (spec, _) = read_spec(body, version).await?;
     let manager = require_manager(api.daemon.membership())?;
     let mut spec = resolve_spec(api, &manager, spec).await?;
-    labels::check_service(api, &spec, None)?;
+    label_checks::check_service(api, &spec, None)?;
     spec.task.container.registry_auth = registry_auth(&parts.headers);
     if spec.name.is_empty() {
         let state = manager.state().borrow().clone();
         spec.name = name_generator::generate(rand::random(), |name| state.service_named(name).is_some());
     }
-    images::resolve(api, &manager, &mut spec, Origin::Built, None).await?;
+    local_images::resolve(api, &manager, &mut spec, Origin::Built, None).await?;
     let id = object_id(rand::random());
     let mut response = json!({"ID": id});
     let warnings = check::service::warnings(&spec);
@@ -143,7 +143,7 @@ pub async fn update(
     let (_, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     let mut spec = resolve_spec(api, &manager, spec).await?;
     if !rollback {
-        labels::check_service(api, &spec, Some(&service.spec))?;
+        label_checks::check_service(api, &spec, Some(&service.spec))?;
     }
     allow_list::carry_over(&service.spec.labels, &mut spec.labels);
     spec.task.container.registry_auth = match registry_auth(&parts.headers) {
@@ -160,7 +160,7 @@ pub async fn update(
     };
     let image_warning = match rollback {
         true => None,
-        false => images::resolve(api, &manager, &mut spec, origin, Some(&service)).await?,
+        false => local_images::resolve(api, &manager, &mut spec, origin, Some(&service)).await?,
     };
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);

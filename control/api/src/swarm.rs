@@ -27,7 +27,7 @@ use crate::response::{
     ApiResult, LOCKED_MESSAGE, api_error, bad_request, bool_value, decode, empty, not_implemented, ok,
     read_json, read_skep_json, require_manager, rpc_error, unavailable, version_index,
 };
-use crate::{Api, labels};
+use crate::{Api, label_checks};
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
@@ -94,8 +94,8 @@ pub async fn init(api: &Api, body: Incoming) -> ApiResult {
     match &membership {
         _ if !body.force_new_cluster => refuse_if_member(&membership)?,
         Membership::Manager(..) | Membership::Inactive | Membership::Broken { .. } => {}
-        // Allow this for a manager that fails to start, for example because its listen address belongs to
-        // another host.
+        // Allow `--force-new-cluster` on a manager that fails to start, for example because its listen
+        // address belongs to another host.
         Membership::Pending { error } if !error.is_empty() => {}
         Membership::Worker(_) if api.daemon.has_retained_store() => {}
         _ => drop(require_manager(membership)?),
@@ -108,7 +108,7 @@ pub async fn init(api: &Api, body: Incoming) -> ApiResult {
         )));
     }
     let mut spec = parse_spec(body.spec)?;
-    labels::check(api, Scope::Swarm, &spec.labels, None)?;
+    label_checks::check(api, Scope::Swarm, &spec.labels, None)?;
     spec.encryption.auto_lock_managers |= body.auto_lock_managers;
     check_pools(&body.default_addr_pool, body.subnet_size)?;
     let node_id = api
@@ -239,7 +239,7 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> ApiResult {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
     let cluster = state.cluster.as_ref();
-    labels::check(
+    label_checks::check(
         api,
         Scope::Swarm,
         &spec.labels,

@@ -1,5 +1,5 @@
 //! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's
-//! backup key. `control/orchestrator/src/backup.rs` defines the backup file.
+//! backup key. `control/orchestrator/src/backup_file.rs` defines the backup file.
 //!
 //! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
 
@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use skep_model::api::backup::{KeyRequest, KeyResponse, OwnKeyRequest};
 use skep_model::id::object_id;
 use skep_model::{Change, CreateSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec};
-use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
+use skep_orchestrator::backup_file::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
@@ -17,8 +17,8 @@ use crate::daemon::{ApiError, page_not_found};
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
-/// The max size of an uploaded backup. It exceeds the max size of a snapshot that managers can send to each
-/// other.
+/// The max size of an uploaded backup, in bytes. A backup contains a snapshot of the state, so this limit is
+/// above the max size of the snapshots that managers send to each other.
 const MAX_BACKUP_SIZE: usize = 2 << 30;
 
 /// Handles a recovery request. `path` is the part after `/skep/`.

@@ -18,7 +18,7 @@ use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::response::{
     ApiResult, bad_request, filters, not_implemented, ok, parse_json, read_bytes, read_skep_json,
 };
-use crate::{Api, labels};
+use crate::{Api, label_checks};
 
 pub async fn handle(
     api: &Api,
@@ -46,7 +46,7 @@ pub async fn backups(api: &Api, call: ApiRequest) -> ApiResult {
 async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
     let bytes = read_bytes(call.request.body_mut()).await?;
     if let Ok(body) = parse_json::<Value>(&bytes) {
-        labels::check_json(api, Scope::Volume, &body)?;
+        label_checks::check_json(api, Scope::Volume, &body)?;
         if body["ClusterVolumeSpec"].is_object() {
             return Err(not_implemented("a cluster volume (CSI)"));
         }

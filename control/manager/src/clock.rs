@@ -75,8 +75,8 @@ impl SwarmClock {
         self.now().div_euclid(1_000_000_000)
     }
 
-    /// Updates the time from the clocks of the other managers that responded. With an even number of clocks,
-    /// the previous swarm time breaks the tie.
+    /// Sets the swarm's time to the median of this manager's clock and `clocks`, which come from the other
+    /// managers. If the number of clocks is even, the previous swarm time is added to break the tie.
     pub fn update(&self, mut clocks: Vec<Timestamp>) {
         clocks.push(self.local.now());
         if clocks.len().is_multiple_of(2) {

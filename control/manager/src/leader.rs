@@ -29,7 +29,7 @@ pub mod commit_broadcast;
 pub mod consistency_check;
 pub mod dispatcher;
 pub mod liveness;
-mod log;
+mod log_access;
 pub mod member_removal;
 pub mod membership_repair;
 pub mod node_reports;

@@ -57,7 +57,7 @@ pub use run::files::MemberInfo;
 pub use run::force_new_cluster::force_new_cluster;
 pub use run::init::{InitParams, init, new_keys};
 pub use run::join::{JoinParams, join};
-pub use run::membership_change::Step;
+pub use run::membership_step::Step;
 pub use run::promote::{demote, join_raft, promote};
 pub use run::restore::restore;
 pub use run::start::RunningManager;

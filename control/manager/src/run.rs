@@ -14,7 +14,7 @@ pub mod force_new_cluster;
 pub mod init;
 pub mod integrity;
 pub mod join;
-pub mod membership_change;
+pub mod membership_step;
 pub mod promote;
 pub mod restore;
 pub mod retained_store;

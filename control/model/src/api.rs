@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod backup;
 pub mod containers;
 pub mod cron;
+pub mod dashboard_events;
 pub mod dns;
 pub mod finding;
 pub mod gateway;
@@ -24,7 +25,6 @@ pub mod tokens;
 pub mod ui;
 pub mod upgrade;
 pub mod volumes;
-pub mod watch;
 
 use serde::{Deserialize, Serialize};
 
@@ -107,9 +107,11 @@ mod tests {
         assert_strict::<moves::MoveRequest>(json!({"volume": "data"}));
         assert_strict::<net::SetEncryption>(json!({"always": true}));
         assert_strict::<stack::StackCheck<Value>>(json!({"networks": [], "removed": [], "services": []}));
-        assert_strict::<crate::restore::AddressOptions>(json!({}));
-        assert_strict::<crate::restore::ReconnectRequest>(json!({"manager": "one", "addresses": {}}));
-        assert_strict::<crate::restore::RestoreRequest>(json!({"key": "key", "addresses": {}}));
+        assert_strict::<crate::recovery_requests::AddressOptions>(json!({}));
+        assert_strict::<crate::recovery_requests::ReconnectRequest>(
+            json!({"manager": "one", "addresses": {}}),
+        );
+        assert_strict::<crate::recovery_requests::RestoreRequest>(json!({"key": "key", "addresses": {}}));
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-/// A node's report on its floating IPs at the cloud provider. Only a node with an ingress hook sends this
-/// report.
+/// A node's report on its floating IPs at the cloud provider. A node sends this report only if it runs with
+/// `--ingress-hook`, the program that moves an address at the provider.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProviderReport {
     /// The status of each floating IP that the node holds, keyed by the floating IP's index.
@@ -19,7 +19,8 @@ pub struct ProviderReport {
 pub struct ProviderStatus {
     #[prost(enumeration = "ProviderState", tag = "1")]
     pub state: i32,
-    /// The address's current location while it moves, or the error after a failure.
+    /// Where the provider has the address now, while the address is being moved. After a failure, the error
+    /// message.
     #[prost(string, tag = "2")]
     pub detail: String,
 }

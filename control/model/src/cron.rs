@@ -11,8 +11,9 @@ use crate::time::Timestamp;
 /// The cron state of a service. Only services with a schedule have one.
 #[derive(Clone, PartialEq, Message)]
 pub struct CronStatus {
-    /// The latest scheduled time that was handled, whether or not a run started. Only later times are still
-    /// handled. Initially, this is the time at which the schedule took effect.
+    /// The latest scheduled time that the leader has handled, by starting a run or by recording that none
+    /// started. No run will start for this time or an earlier one. Initially, this is the time at which the
+    /// schedule took effect.
     #[prost(int64, tag = "1")]
     pub last_handled: Timestamp,
     /// The recent runs, oldest first.
@@ -83,7 +84,7 @@ impl StringEnum for RunState {
 
 /// Starts a run, records that a scheduled time has no run, or records how a run ended.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RunService {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,

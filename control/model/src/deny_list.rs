@@ -62,8 +62,8 @@ impl DenyShard {
         }
     }
 
-    /// Returns the id of the shard for `network`. The hash (64-bit FNV-1a, then a multiplication that mixes
-    /// the last byte into the top bits) is part of the stored state, and must not change.
+    /// Returns the id of the shard for `network`. Shard ids are stored, so the hash function must never
+    /// change. It is 64-bit FNV-1a, followed by a multiplication that mixes the last byte into the top bits.
     pub fn id_of(network: Address) -> String {
         let address = match network.ip() {
             IpAddr::V4(address) => address.to_ipv6_mapped(),

@@ -25,7 +25,7 @@ pub struct FloatingIpSpec {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct FloatingIp {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
@@ -52,7 +52,7 @@ pub struct FloatingIp {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateFloatingIp {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
@@ -61,7 +61,7 @@ pub struct CreateFloatingIp {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveFloatingIp {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
@@ -76,7 +76,7 @@ pub struct RankFloatingIps {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct FloatingIpRank {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
@@ -91,7 +91,7 @@ pub struct FloatingIpRank {
 
 /// Makes a node the preferred owner of a floating IP.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct MoveFloatingIp {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,

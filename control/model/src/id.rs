@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut};
 use prost::DecodeError;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::encoding::{DecodeContext, WireType, message, string};
+use crate::prost_shim::encoding::{DecodeContext, WireType, message, string};
 
 /// Defines id types. An id can be used and compared like a string, but cannot be converted to or compared
 /// with an id of another type.

@@ -18,7 +18,7 @@ pub struct ServiceImport {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ImportPin {
     /// The task's slot. Unused for a global service.
     #[prost(uint64, tag = "1")]

@@ -8,7 +8,7 @@ use crate::spec::Role;
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct JoinToken {
     #[prost(message, required, tag = "1")]
     pub id: JoinTokenId,
@@ -43,7 +43,7 @@ pub struct CreateJoinToken {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveJoinToken {
     #[prost(message, required, tag = "1")]
     pub id: JoinTokenId,

@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 
 /// The image that a service's tag resolved to on the manager that served the create or update request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct LocalImage {
     /// The name under which nodes store the image: `skep.local/NAME:DIGEST`. Unlike a tag, it always refers
     /// to the same image.

@@ -18,7 +18,7 @@ pub struct LogPosition {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ManagerId {
     #[prost(message, required, tag = "1")]
     pub node_id: NodeId,

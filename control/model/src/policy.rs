@@ -40,7 +40,7 @@ pub struct WorkloadAssignment {
 /// The published ports of a service that has an allow list. Sent to nodes only if the swarm uses network
 /// policy.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RestrictedPortsAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -71,7 +71,7 @@ pub struct NetworkIsolation {
 
 /// The command that changes a network's isolation. `None` turns it off.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct IsolateNetwork {
     #[prost(message, required, tag = "1")]
     pub id: NetworkId,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::NetworkId;
-use crate::network::NetworkSpec;
+use crate::network_spec::NetworkSpec;
 use crate::object::Network;
 
 /// The label by which clients recognize predefined networks.

@@ -25,8 +25,8 @@ pub struct ProbeKeyRotation {
 /// Advances the probe key rotation by one step.
 #[derive(Clone, PartialEq, Message)]
 pub struct RotateProbeKey {
-    /// The [`ProbeKeyRotation::since`] of the finished step, or 0 if no rotation is in progress. The command
-    /// is rejected if the state differs.
+    /// Identifies the step that has finished: its [`ProbeKeyRotation::since`], or 0 to begin a rotation. The
+    /// command is rejected if the stored rotation is at another step.
     #[prost(uint64, tag = "1")]
     pub finished_step: u64,
     /// The new key (32 random bytes). Used only when a rotation begins.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::container::Driver;
+use crate::container_spec::Driver;
 use crate::id::SecretOrConfigId;
 use crate::json::{Labels, base64, is_empty};
 use crate::object::Meta;
@@ -62,7 +62,7 @@ impl fmt::Debug for SecretOrConfigSpec {
 
 /// A stored secret or config. The state has a separate map for each kind.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct SecretOrConfig {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,
@@ -115,7 +115,7 @@ impl fmt::Debug for OldContent {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateSecretOrConfig {
     #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
@@ -126,7 +126,7 @@ pub struct CreateSecretOrConfig {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct UpdateSecretOrConfig {
     #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
@@ -143,7 +143,7 @@ pub struct UpdateSecretOrConfig {
 /// Replaces the content of a secret or config, revokes its old contents, or both.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct UpdateContent {
     #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,
@@ -172,7 +172,7 @@ impl fmt::Debug for UpdateContent {
 pub struct ExpireContents {}
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveSecretOrConfig {
     #[prost(enumeration = "SecretOrConfigKind", tag = "1")]
     pub kind: i32,

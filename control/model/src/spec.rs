@@ -1,6 +1,6 @@
 //! The options of services and nodes, such as resources, placement, published ports and role. Both the API
-//! and the storage use these types. Container options are in `container.rs`, and update options are in
-//! `update.rs`.
+//! and the storage use these types. Container options are in `container_spec.rs`, and update options are in
+//! `rolling_update.rs`.
 //!
 //! The API returns the options exactly as it received them, without adding defaults. It omits empty fields
 //! wherever moby's Go structs omit them. Both rules matter because tools compare what they read with what
@@ -10,11 +10,11 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::NetworkId;
-use crate::container::{ContainerSpec, Driver};
+use crate::container_spec::{ContainerSpec, Driver};
 use crate::copy_on_write::Shared;
 use crate::json::{AsString, Labels, StringEnum, is_empty};
+use crate::rolling_update::UpdateConfig;
 use crate::time::Nanos;
-use crate::update::UpdateConfig;
 
 mod generic_resource;
 mod mode;
@@ -239,7 +239,7 @@ pub struct Platform {
 
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct NetworkAttachmentConfig {
     /// The network. In a stored spec this is always an id, because the API resolves names.
     #[prost(message, required, tag = "1")]

@@ -123,7 +123,7 @@ impl StringEnum for VolumeJobPhase {
 
 /// A job on volumes or on the repository, run by one node.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeJob {
     #[prost(message, required, tag = "1")]
     pub id: VolumeJobId,
@@ -160,8 +160,8 @@ impl VolumeJob {
         self.phase() < VolumeJobPhase::Done
     }
 
-    /// Returns the first of `volumes` that the job also uses. Returns `None` unless the job is active and
-    /// runs on `node_id`.
+    /// If this job is active on `node_id`, returns the first of `volumes` that the job uses. Otherwise
+    /// returns `None`.
     pub fn first_shared_volume<'a>(&self, node_id: &NodeId, volumes: &'a [String]) -> Option<&'a String> {
         let shared = volumes.iter().find(|volume| self.volumes.contains(volume));
         shared.filter(|_| self.is_active() && self.node_id == node_id)
@@ -192,8 +192,8 @@ pub struct VolumeJobStatus {
 pub struct SetBackupRepository {
     #[prost(message, optional, tag = "1")]
     pub repository: Option<BackupRepository>,
-    /// The repository that the new one was derived from. The command is rejected if a user has changed that
-    /// repository since. `None` skips this check.
+    /// The stored repository as the sender read it. The command is rejected if a user has changed the
+    /// repository since then. `None` skips this check.
     #[prost(message, optional, tag = "2")]
     pub expected: Option<BackupRepository>,
 }
@@ -208,7 +208,7 @@ pub struct SetBackupPassword {
 /// Cancels a volume job, which then counts as failed. A restore cannot be cancelled once it has begun to swap
 /// data, unless its node no longer exists.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CancelVolumeJob {
     #[prost(message, required, tag = "1")]
     pub id: VolumeJobId,
@@ -217,7 +217,7 @@ pub struct CancelVolumeJob {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportVolumeJob {
     #[prost(message, required, tag = "1")]
     pub id: VolumeJobId,

@@ -59,7 +59,7 @@ impl MovePhase {
 
 /// Volumes that move together from one node to another.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeMove {
     #[prost(message, required, tag = "1")]
     pub id: MoveId,
@@ -107,7 +107,7 @@ impl VolumeMove {
 
 /// A point in time to which a standby can restore its volumes.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RecoveryPoint {
     #[prost(message, required, tag = "1")]
     pub replication_id: ReplicationId,
@@ -165,14 +165,14 @@ pub struct StartMoves {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CancelMove {
     #[prost(message, required, tag = "1")]
     pub id: MoveId,
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportMove {
     #[prost(message, required, tag = "1")]
     pub id: MoveId,
@@ -185,7 +185,7 @@ pub struct ReportMove {
 
 /// The planner's step that takes a move to its next phase.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct AdvanceMove {
     #[prost(message, required, tag = "1")]
     pub id: MoveId,
@@ -198,7 +198,7 @@ pub struct AdvanceMove {
 
 /// A node's role in a move. The node keeps this assignment until it has cleaned up.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct MoveAssignment {
     #[prost(message, required, tag = "1")]
     pub id: MoveId,
@@ -229,7 +229,7 @@ pub struct MoveAssignment {
 
 /// The other node of a move. Data is exchanged only with this node.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct MovePeer {
     #[prost(message, required, tag = "1")]
     pub node_id: NodeId,

@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 /// The record of one volume, independent of where its data is. Different volumes may share a name, but not on
 /// the same node.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeRecord {
     #[prost(message, required, tag = "1")]
     pub id: VolumeId,
@@ -33,7 +33,8 @@ pub struct VolumeRecord {
     /// The host name of that node. It is kept after the node is removed.
     #[prost(string, tag = "6")]
     pub hostname: String,
-    /// When the node went down, if the volume is lost.
+    /// If the volume is lost: when its node went down, or else when the managers marked the volume
+    /// as lost.
     #[prost(int64, optional, tag = "7")]
     pub lost_at: Option<Timestamp>,
     /// The ids of the nodes that held the data earlier.
@@ -46,8 +47,9 @@ pub struct VolumeRecord {
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The earlier generation whose data was considered lost, or 0. If the node still has that generation, it
-    /// keeps using the data and ignores `source`.
+    /// If this generation replaces data that the managers considered lost, the generation of that data.
+    /// Otherwise 0. If the node turns out to have that data after all, it keeps using the data and ignores
+    /// `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
     /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
@@ -73,8 +75,8 @@ pub struct VolumeRecord {
     /// data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
-    /// Whether the record may be outdated because the swarm was restored from an older state. Nodes may then
-    /// have newer generations.
+    /// Whether the record may be outdated, because the swarm was restored from an old state. A node may then
+    /// have a newer generation of the data than the record says.
     #[prost(bool, tag = "19")]
     pub is_unverified: bool,
     /// Whether the repository may have newer backups than `backup`, because the swarm was restored from an
@@ -156,7 +158,7 @@ impl VolumeState {
 /// The identity of the data in a volume. The node stores it next to the data, outside the directory that
 /// containers mount.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeMarker {
     #[prost(message, required, tag = "1")]
     pub id: VolumeId,
@@ -166,8 +168,8 @@ pub struct VolumeMarker {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// A [`BackupRef::number`]. The data is at least as new as the backup with this number. On a disk that
-    /// was rolled back, the number is lower than expected.
+    /// The [`BackupRef::number`] of the latest backup that was taken of this data. If the number is lower
+    /// than that of the recorded backup, the disk was rolled back to a time before that backup.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
     /// Whether this generation was restored from a backup.
@@ -186,7 +188,7 @@ impl VolumeMarker {
 /// An additional copy of a volume's data. It differs from the recorded copy because it is on another node, or
 /// has an unexpected marker.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeReplica {
     #[prost(message, required, tag = "1")]
     pub node_id: NodeId,
@@ -237,8 +239,8 @@ pub struct VolumeAssignment {
     /// See [`VolumeRecord::users`]. Backups store this list.
     #[prost(string, repeated, tag = "6")]
     pub users: Vec<String>,
-    /// The state that the managers have recorded. The node keeps reporting until this matches the actual
-    /// state.
+    /// The [`VolumeState`] in the managers' record. The node keeps reporting the volume's actual state until
+    /// the two are equal.
     #[prost(enumeration = "VolumeState", tag = "7")]
     pub state: i32,
 }
@@ -254,7 +256,7 @@ pub struct VolumeScanAssignment {
 
 /// A node's complete report about its volumes. It replaces the node's previous report.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportVolumes {
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(message, required, tag = "1")]
@@ -271,7 +273,7 @@ pub struct ReportVolumes {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeStatus {
     #[prost(message, required, tag = "1")]
     pub id: VolumeId,
@@ -285,7 +287,7 @@ pub struct VolumeStatus {
 /// A user's choice of which data a volume should have. It also applies to the other volumes that the same
 /// tasks use.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ChooseVolume {
     #[prost(message, required, tag = "1")]
     pub id: VolumeId,
@@ -319,7 +321,7 @@ pub struct ImportVolumes {
 /// Removes the records of the volumes with a given name. A task that uses the name afterwards gets a new
 /// volume.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ForgetVolume {
     #[prost(string, tag = "1")]
     pub volume: String,

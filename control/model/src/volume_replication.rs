@@ -15,7 +15,7 @@ use crate::volume_move::{MovePeer, RecoveryPoint, VolumeMove};
 /// The replication of a group of volumes to one standby node. The volumes are always captured at the same
 /// point in time.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeReplication {
     #[prost(message, required, tag = "1")]
     pub id: ReplicationId,
@@ -87,7 +87,7 @@ impl VolumeReplication {
 pub struct RecoveryTimes {
     #[prost(int64, tag = "1")]
     pub newest_at: Timestamp,
-    /// The earliest recovery point whose data is identical to that of the newest one.
+    /// When the data last changed: all recovery points from this one to `newest_at` have the same data.
     #[prost(int64, tag = "2")]
     pub changed_at: Timestamp,
     #[prost(int64, tag = "3")]
@@ -123,7 +123,7 @@ pub struct ReplicationStatus {
 /// A node's time-limited right to run the tasks that use certain volumes. Other nodes, the *witnesses*, renew
 /// the lease. See `control/orchestrator/src/volume/replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]
     pub terms: LeaseTerms,
@@ -146,8 +146,8 @@ pub struct VolumeLease {
     /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
-    /// The latest time at which a witness in `votes` may have had contact with the lease's node. The tasks
-    /// may have run until about then.
+    /// The latest time at which any witness in `votes` may have been in contact with the node that holds the
+    /// lease. The node's tasks may have run until about then.
     #[prost(int64, optional, tag = "8")]
     pub last_contact_at: Option<Timestamp>,
 }
@@ -158,7 +158,8 @@ impl VolumeLease {
         self.node_id == node_id && self.terms.volumes.iter().any(|volume| volumes.contains(volume))
     }
 
-    /// Whether the lease has certainly expired, and cannot be renewed.
+    /// Whether the lease has certainly expired, and cannot be renewed. This requires that a majority of the
+    /// witnesses has voted for a failover, and that the node had promised to freeze its tasks (`is_armed`).
     pub fn is_revoked(&self) -> bool {
         self.is_armed && self.votes.len() > self.witnesses.len() / 2
     }
@@ -167,7 +168,7 @@ impl VolumeLease {
 /// The terms of a lease, which the node and the witnesses share.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[prost(skip_debug)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct LeaseTerms {
     #[prost(message, required, tag = "1")]
     pub id: LeaseId,
@@ -203,7 +204,7 @@ pub struct SetReplicationInterval {
 /// The leader's planned changes to replications and leases. `apply` skips each change whose precondition no
 /// longer holds.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct PlanReplication {
     #[prost(message, repeated, tag = "1")]
     pub put: Vec<VolumeReplication>,
@@ -219,7 +220,7 @@ pub struct PlanReplication {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportReplication {
     #[prost(message, required, tag = "1")]
     pub id: ReplicationId,
@@ -233,7 +234,7 @@ pub struct ReportReplication {
 /// A report on one epoch of a lease. The lease's node sends it to *arm* the epoch: to confirm that it will
 /// freeze its tasks when the lease expires. A witness sends it to vote for a failover.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportLease {
     #[prost(message, required, tag = "1")]
     pub id: LeaseId,
@@ -245,15 +246,15 @@ pub struct ReportLease {
     /// How long the witness has had no contact with the lease's node.
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
-    /// Whether the lease is expiring although its node can reach the managers. Only the lease's node sets
-    /// this flag. Such a report ends the lease instead of arming it.
+    /// Whether the lease is expiring although its node can reach the managers. Only the node that holds the
+    /// lease sets this flag. The managers then end the lease, and do not set [`VolumeLease::is_armed`].
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }
 
 /// A node's role in a replication.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReplicationAssignment {
     #[prost(message, required, tag = "1")]
     pub id: ReplicationId,

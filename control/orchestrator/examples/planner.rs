@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use peak_alloc::PeakAlloc;
 use serde_json::{Value, json};
 use skep_model::*;
-use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{Plan, SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::task_failures::FailureTracker;
 
 #[global_allocator]
 static ALLOCATED: PeakAlloc = PeakAlloc;

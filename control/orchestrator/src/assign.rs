@@ -5,14 +5,15 @@
 //! Nodes receive nothing else from the state.
 //!
 //! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves
-//! thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds
-//! of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
+//! thousands of nodes, so it uses a [`incremental_cache::Catalog`], which must produce the same result. Add
+//! new kinds of assignments to `common_assignments` or `volume_assignments`, which both implementations
+//! share.
 
-pub mod catalog;
 mod dns_names;
+pub mod incremental_cache;
 mod invalidation;
+pub mod node_view;
 mod peers;
-pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +23,13 @@ use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::dynamic_ports::fill_dynamic;
 use crate::network::encryption::{self, EncryptionPeers};
-use crate::network::{affinity, container_routers, deny_list, dns_zones, ingress_ipv6, policy};
+use crate::network::{client_affinity, container_routers, deny_list, dns_zones, ingress_ipv6, policy};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
-use crate::{authorization, floating_ip, gateway, metrics_settings, root_ca, secret_config, update_settings};
+use crate::{
+    authorization, floating_ip, gateway, metrics_settings, secret_config, trusted_roots, update_settings,
+};
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
 /// once every reachable node has applied its assignments up to the Raft index `withdrawn_at`.
@@ -195,7 +198,7 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
         data_path_port: cluster.data_path_port,
         ingress_network_id: state.ingress().map(|n| n.id.clone()).unwrap_or_default(),
         managers: managers.map(|n| n.manager_address.clone()).collect(),
-        trust_digest: root_ca::digest(&root_ca::trusted(cluster)),
+        trust_digest: trusted_roots::digest(&trusted_roots::trusted(cluster)),
         mesh_encrypted: encryption::is_mesh_encrypted(state),
         manager_ids: authorization::manager_ids(state),
         generation: cluster.generation,
@@ -302,7 +305,7 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
         floating_ip: floating_ip::scope_of(service).map(Address::from),
         has_ipv6,
         allowed: AllowLists::from_state(state).for_labels(&service.spec.labels),
-        client_affinity: affinity::is_by_client(&service.spec),
+        client_affinity: client_affinity::is_by_client(&service.spec),
     })
 }
 

@@ -175,8 +175,8 @@ impl View<'_> {
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or
-    /// if it has not expired.
+    /// Accepts a certificate in three cases: it is the node's latest known certificate, it was issued after
+    /// the last log entry that this manager has applied, or it has not expired.
     fn check_certificate(&self, node: &Node, claims: &CertClaims) -> Result<(), Denied> {
         let is_latest = claims.key == node.key || claims.key == node.previous_key;
         if !is_latest && self.is_from_replaced_host(node, &claims.subject) {

@@ -3,7 +3,7 @@
 
 use skep_model::{Nanos, SECOND, Timestamp};
 
-use crate::duration::format_minutes;
+use crate::duration_format::format_minutes;
 
 /// A node uses its own clock if that clock differs from the expected time by at most this much.
 const TOLERANCE: Nanos = 5 * SECOND;
@@ -14,7 +14,8 @@ const SKEW_WARN_SECS: i64 = 60;
 const SKEW_CLEAR_SECS: i64 = 45;
 
 /// Returns the median of the nodes' clock times. With an even number of clocks, the later of the two middle
-/// times wins, because an expired certificate does more harm than one that lasts too long.
+/// times wins. A time that is too early would make new certificates expire too soon, which does more harm
+/// than certificates that last too long.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()

@@ -14,7 +14,7 @@ use skep_model::api::finding::Finding;
 use skep_model::{DiskUsageStats, Node, NodeId, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
 
 use crate::cron::{settings, swarm_labels};
-use crate::duration::format_age;
+use crate::duration_format::format_age;
 use crate::state::{ClusterState, node_name, should_run};
 use crate::swarm_summary::{ServiceTasks, managers, members, quorum, services};
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};

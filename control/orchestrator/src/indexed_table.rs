@@ -271,8 +271,8 @@ impl<T: Indexed, K: RecordKey> Extend<(K, Arc<T>)> for Table<T, K> {
     }
 }
 
-/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index
-/// is up to date.
+/// Compares the secondary indexes as well as the objects. Decoding a snapshot rebuilds the index, so each
+/// test that compares a state with its decoded snapshot also detects a stale index.
 impl<T: PartialEq, K: RecordKey> PartialEq for Table<T, K> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {

@@ -250,7 +250,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
             .collect();
         // A stable sort is used because it is fast on nearly sorted input.
         others.sort();
-        // Compare inclusive ends, because the address after a node's IPv6 network may overflow 128 bits.
+        // Represent each range by its first and last address. An exclusive end could overflow 128 bits if a
+        // node's IPv6 network is at the top of the address space.
         let host_bits = (1_u128 << pool.max_prefix_len().saturating_sub(prefix_len)) - 1;
         let mut at = to_u128(pool.network());
         for (first, last) in others {

@@ -1,5 +1,6 @@
 //! Rules for images that are in no registry: their names on nodes, which nodes get a copy before a service
-//! changes, and which images a node may fetch and must keep. `control/api/src/images.rs` resolves the tags.
+//! changes, and which images a node may fetch and must keep. `control/api/src/local_images.rs` resolves the
+//! tags.
 
 use std::collections::BTreeSet;
 
@@ -69,8 +70,8 @@ pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &Lo
 }
 
 /// The references of the images that a node may fetch and must keep. These are the images of its tasks and of
-/// tasks that are moving to it. Also includes the copies that the node stores for each service's current and
-/// previous spec.
+/// tasks that are moving to it. If the node stores a spare copy of the image in a service's current or
+/// previous spec, that image is included too.
 pub fn assigned(state: &ClusterState, node_id: &NodeId) -> BTreeSet<String> {
     let tasks = state.tasks.by(By::Node, node_id);
     let of_tasks = tasks.filter_map(|task| task.spec.container.local_image.as_deref());

@@ -1,8 +1,8 @@
 //! The managers' rules for networks: published ports, encryption, connectivity between nodes, network policy,
 //! and DNS zones.
 
-pub(crate) mod affinity;
 pub mod allow_list;
+pub(crate) mod client_affinity;
 pub mod connectivity;
 pub mod container_routers;
 pub mod deny_list;

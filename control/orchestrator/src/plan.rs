@@ -8,7 +8,7 @@
 //! services.
 
 mod constraint_enforcer;
-mod drain;
+mod drain_handover;
 mod floating_ip;
 mod gateway;
 mod orchestrate;
@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use crate::failure_tracker::FailureTracker;
 use crate::ipam::AddressAllocator;
+use crate::task_failures::FailureTracker;
 pub use round::Plan;
 use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};
 use skip_cache::DirtyServices;

@@ -4,7 +4,7 @@
 
 use skep_model::{Meta, RestoreInfo, Timestamp};
 
-use crate::duration::format_minutes;
+use crate::duration_format::format_minutes;
 use crate::state::ClusterState;
 
 const MINUTE: Timestamp = 60_000_000_000;

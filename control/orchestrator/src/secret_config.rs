@@ -11,7 +11,7 @@ use skep_model::*;
 
 use crate::errors::invalid;
 use crate::state::ClusterState;
-use crate::{backup, dashboard_settings};
+use crate::{backup_file, dashboard_settings};
 
 const MAX_NAME_LEN: usize = 64;
 
@@ -60,7 +60,7 @@ pub fn check_size(kind: SecretOrConfigKind, data: &[u8]) -> Result<(), Rejection
 /// Whether the secret or config is internal to Skep.
 pub fn is_internal(spec: &SecretOrConfigSpec) -> bool {
     let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
-    spec.name == backup::KEY_SECRET
+    spec.name == backup_file::KEY_SECRET
         || spec.name == dashboard_settings::SECRET_NAME
         || spec.labels.keys().any(is_marked)
 }

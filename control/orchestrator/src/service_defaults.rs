@@ -1,5 +1,5 @@
 //! Defines a service's default stop grace period and restart delay. `update_settings.rs` has the defaults for
-//! updates, and `control/model/src/cluster.rs` has the defaults for the swarm.
+//! updates, and `control/model/src/cluster_spec.rs` has the defaults for the swarm.
 //!
 //! In Swarm: swarmkit api/defaults/service.go.
 

@@ -19,7 +19,7 @@ const TASKS_TAG: u32 = 6;
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-#[prost(prost_path = "skep_model::wire")]
+#[prost(prost_path = "skep_model::prost_shim")]
 struct Snapshot {
     #[prost(uint32, tag = "1")]
     format: u32,
@@ -76,7 +76,7 @@ struct Snapshot {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "skep_model::wire")]
+#[prost(prost_path = "skep_model::prost_shim")]
 struct QuarantineRecord {
     #[prost(message, required, tag = "1")]
     network_id: NetworkId,

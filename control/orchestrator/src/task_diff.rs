@@ -27,8 +27,9 @@ pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> boo
         && same_template(&service.spec.task, task, node)
 }
 
-/// Whether [`TaskAssignment::routes_own_dns`] is unchanged. Docker's resolver in a container is configured at
-/// creation, so an old task could leak DNS queries past new egress rules.
+/// Whether the task and the service's spec agree on [`TaskAssignment::routes_own_dns`]. Docker configures a
+/// container's resolver only when it creates the container. So an old task must be replaced, or its DNS
+/// queries could bypass new egress rules.
 fn same_dns_route(service: &Service, task: &Task) -> bool {
     !task.spec.container.has_net_admin()
         || task.service.labels.contains_key(EGRESS_LABEL) == service.spec.labels.contains_key(EGRESS_LABEL)

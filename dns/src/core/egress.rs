@@ -19,10 +19,10 @@ const METADATA_V4: [[u8; 4]; 2] = [[100, 100, 100, 200], [168, 63, 129, 16]];
 /// The DNS part of a container's egress rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Egress {
-    /// The identity of the container's service.
+    /// The identity of the container's service: the hash of its name, by which the data plane knows it.
     pub service: u64,
-    /// The allowed names in lower case without a final dot, each with its identity. `*.example.com` matches
-    /// all names below `example.com`.
+    /// The allowed name patterns, in lower case and without a final dot. Each comes with its identity, the
+    /// hash by which the data plane knows it. `*.example.com` matches all names below `example.com`.
     pub patterns: Vec<(String, u64)>,
     /// Whether names that match no pattern are forwarded too. This is the case if the rules allow the
     /// internet, or if violations are only reported.

@@ -99,8 +99,8 @@ impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
         bucket.tokens.saturating_add(refill).min(Self::CAPACITY)
     }
 
-    /// Evicts the clients whose buckets are full again. If that frees too few entries, the source addresses
-    /// must be spoofed, so all clients are evicted.
+    /// Evicts the clients whose token buckets have refilled completely. If that frees too few entries, so
+    /// many clients are active that their addresses are probably spoofed, and all clients are evicted.
     fn evict(&mut self, now: Duration) {
         self.0
             .retain(|_, bucket| Self::tokens_at(bucket, now) < Self::CAPACITY);

@@ -1,6 +1,6 @@
 //! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which
-//! names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist
-//! and which containers may query other servers.
+//! names are forwarded to other servers. `agent/network/src/core/container_dns_table.rs` decides which names
+//! exist and which containers may query other servers.
 //!
 //! The lookup follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the full
 //! name in each of the client's networks, in order. It then splits the name into `name.network` at each dot,
@@ -135,8 +135,8 @@ fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>>
         .map(|task| task.address)
         .filter(is_visible);
     let addresses: Vec<IpAddr> = running.iter().copied().chain(starting).collect();
-    // If the client may see none of the addresses, treat the name as absent. Otherwise, another stack's name
-    // would shadow the same name on the client's next network.
+    // If the name has addresses but the client may see none of them, treat the name as absent. Otherwise a
+    // hidden service of another stack would shadow a service with the same name on the client's next network.
     (all.is_empty() || !addresses.is_empty()).then_some(addresses)
 }
 
@@ -159,8 +159,8 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Looku
     })
 }
 
-/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because all clients of a dead
-/// address would fall back to the same next address.
+/// Shuffles the addresses (Fisher-Yates). Rotating the list would not be enough, because all clients that try
+/// a dead address would then fall back to the same next address.
 pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     let mut state = seed;
     for last in (1..addresses.len()).rev() {

@@ -1,6 +1,6 @@
 //! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies
 //! that are too large for UDP. `lookup.rs` chooses the addresses for containers. Valid queries of outside
-//! clients go to `../catalog.rs`.
+//! clients go to `../zone_catalog.rs`.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,6 @@
 //! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858).
-//! Limits the number of connections, and reports ports that are in use. `catalog.rs` builds the responses,
-//! and `core/external_quota.rs` limits their rate.
+//! Limits the number of connections, and reports ports that are in use. `zone_catalog.rs` builds the
+//! responses, and `core/external_quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -25,9 +25,9 @@ use tracing::{debug, warn};
 use super::send_buffer;
 use super::tcp_framing::{IDLE_TIMEOUT, read_query, write_reply};
 use super::udp::{BATCH_SIZE, ERROR_RETRY_DELAY, send};
-use crate::catalog;
 use crate::core::external_quota::{Quota, Verdict};
 use crate::core::message::{MAX_QUERY_SIZE, Transport, is_format_error, truncated_reply};
+use crate::zone_catalog;
 
 #[cfg(test)]
 mod tests;
@@ -261,6 +261,6 @@ impl Responder {
 
     async fn reply(&self, client: IpAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let catalog = self.catalog.borrow().clone();
-        catalog::respond(&catalog, client, query, transport).await
+        zone_catalog::respond(&catalog, client, query, transport).await
     }
 }

@@ -39,8 +39,9 @@ pub async fn serve(socket: UdpSocket, handler: Arc<QueryHandler>, origin: Origin
                 log_panic(done);
                 continue;
             }
-            // Stop reading while there are too many async tasks. The task of an evicted query takes a moment
-            // to end, so a flood could otherwise spawn tasks faster than they end.
+            // Stop reading while there are too many async tasks. `PENDING_LIMITS` evicts old queries to admit
+            // new ones, but an evicted query's task takes a moment to end. A flood could therefore spawn
+            // tasks faster than they end.
             ready = socket.readable(), if pending.len() < 2 * PENDING_LIMITS.max_total => ready,
         };
         if let Err(error) = ready.and_then(|()| {

@@ -45,12 +45,13 @@ pub const SEEN: u8 = 1;
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side has sent a reset.
 pub const RST: u8 = 4;
-/// `forward` bit: a FIN or reset had a wrong sequence number. From then on, a FIN or reset is accepted only
-/// with the exact number.
+/// `forward` bit: a FIN or reset from the client had a wrong sequence number. From then on, the client's FIN
+/// or reset is accepted only if its number equals `FlowValue::sequence`.
 pub const STRICT_SEQUENCE: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
 pub const UNVERIFIED_RST: u8 = 32;
-/// `forward` bit: a FIN had an unexpected sequence number. That FIN is accepted once the task closes too.
+/// `forward` bit: the client's FIN had an unexpected sequence number. It counts once the task sends a FIN
+/// too.
 pub const UNVERIFIED_FIN: u8 = 64;
 /// `forward` bit: a UDP client has kept sending beyond the flow's first second. The flow then counts as
 /// active even if it has no responses, as with syslog.
@@ -65,7 +66,8 @@ pub const ORIGIN_HOST: u8 = 2;
 pub const FLOW_DSR: u8 = 1;
 /// `FlowValue::flags`: the client dialed a floating IP, so replies leave through the address's active node.
 pub const FLOW_INGRESS: u8 = 2;
-/// `FlowValue::flags`: the key's `server` has opened this [`FLOW_POLICY`] flow.
+/// `FlowValue::flags`, for a [`FLOW_POLICY`] flow: the connection was opened by the end in `FlowKey::server`,
+/// not by the end in `FlowKey::client`.
 pub const FLOW_REVERSED: u8 = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

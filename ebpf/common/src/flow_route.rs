@@ -20,7 +20,7 @@ pub struct RouteKey {
     pub client_port_be: u16,
     pub dialed_port_be: u16,
     pub protocol: u8,
-    /// 1 if the port is published only on the dialed address.
+    /// 1 if the dialed address is a dedicated floating IP, which has its own published ports.
     pub dedicated: u8,
     pub pad: u16,
 }

@@ -66,8 +66,8 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
     if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
         return false;
     }
-    // The handshake is complete, so clear any earlier reset. That reset was forged, or was the task's
-    // response to a forged packet.
+    // The handshake is complete, so clear any earlier reset. An attacker either forged that reset, or
+    // provoked it from the task with a forged packet.
     flow.forward = SEEN | end;
     flow.reverse &= !RST;
     flow.sequence = segment.sequence;
@@ -82,7 +82,8 @@ const fn closes(segment: &Segment) -> u8 {
 /// Whether the task expects this sequence number from its client.
 #[inline(always)]
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
-    // After the task's FIN, `sequence` no longer tracks the client. The flow expires within minutes anyway.
+    // After the task's FIN, `flow.sequence` holds that FIN's number, so there is nothing to compare with.
+    // Accepting any number is harmless, because the flow expires within minutes.
     if flow.reverse & FIN != 0 {
         return true;
     }
@@ -94,7 +95,8 @@ const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
     sequence.wrapping_sub(flow.sequence) < allowed
 }
 
-/// Whether an ordinary segment of an established flow must be passed to [`from_task`].
+/// Whether a task's segment without SYN, FIN or RST must be passed to [`from_task`]. Most such segments do
+/// not change an established flow.
 #[inline(always)]
 pub const fn needs_update(flow: &FlowValue, acknowledged: u32) -> bool {
     (flow.forward | flow.reverse) & (RST | STRICT_SEQUENCE) != 0
@@ -120,13 +122,13 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // Data from the task shows that it has accepted the client's handshake, for example through an earlier
-    // SYN cookie.
+    // A bare ACK does not establish the flow. Data or a FIN does, because it shows that the task has accepted
+    // the client's handshake, for example through an earlier SYN cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
-    // Accept the client's unverified FIN once the task closes too. A valid FIN can look wrong, for example
-    // far ahead at the end of a fast upload, and the client does not repeat it.
+    // If the client's FIN had an unexpected sequence number, accept it once the task closes too. Even a valid
+    // FIN can be far ahead of `flow.sequence` after a fast upload, and the client will not repeat it.
     let both_close = if flow.forward & UNVERIFIED_FIN != 0 {
         closes(segment)
     } else {
@@ -217,8 +219,8 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
     let either = value.forward | value.reverse;
     match protocol {
         TCP if either & RST != 0 => 10,
-        // Keep a closed flow for the task's TIME_WAIT. Meanwhile, a colliding flow of the same client gets a
-        // SNAT port.
+        // Keep a closed flow while the task's socket may be in TIME_WAIT. Meanwhile, another flow that would
+        // have the same tuple at the task gets a substitute (SNAT) client port.
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,

@@ -14,19 +14,20 @@ const UDP: u8 = 17;
 pub const POLICY_OVERLAY: u32 = 1;
 /// The endpoint has egress rules.
 pub const POLICY_EGRESS: u32 = 2;
-/// The endpoint has the flag [`Workload::CONFINED`]. In `RESTRICTED_PORTS`, this bit means that the port is
-/// closed to such endpoints.
+/// The endpoint has the flag [`Workload::CONFINED`]. In a value of `RESTRICTED_PORTS`, the same bit means
+/// that confined endpoints may not connect to that port.
 pub const POLICY_CONFINED: u32 = 4;
-/// At least one published port is closed to all endpoints. In `RESTRICTED_PORTS`, this bit marks such a port.
+/// Set on every endpoint while any published port is closed to all containers. In a value of
+/// `RESTRICTED_PORTS`, the same bit marks such a port.
 pub const POLICY_PROTECTED: u32 = 8;
 
-/// The packet mark of a reply that egress rules would forbid. The node's firewall drops the packet unless
-/// conntrack confirms that it is a reply. The data plane cannot decide this, because requests to host-mode
-/// ports bypass it.
+/// The mark of a packet that egress rules forbid unless it is a reply from a host-mode port. The node's
+/// firewall drops the packet unless conntrack confirms that it is a reply. The data plane cannot tell,
+/// because it never sees the requests to host-mode ports.
 pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
-/// The packet mark of a [`Workload::CONFINED`] container's packet to a node or a floating IP. If the port is
-/// published, the node's firewall gives the connection a source address that no node has. The container
-/// would otherwise pass the gateway's allow lists with its node's address.
+/// The mark of a packet from a [`Workload::CONFINED`] container to a node or a floating IP. If the
+/// destination port is published, the node's firewall translates the source to an address that no node has.
+/// Otherwise the connection would have the node's address, and would pass the gateway's allow lists.
 pub const CONFINED_MARK: u32 = 0x736b_0063;
 
 /// The value of `WORKLOADS`: the service that owns an endpoint, and the rules that apply. The key is the same
@@ -54,15 +55,15 @@ impl Workload {
     pub const ISOLATED: u32 = 8;
     /// Like `ISOLATED`, but violations are only reported.
     pub const ISOLATED_AUDIT: u32 = 16;
-    /// The endpoint is exempt from isolation when it opens a connection.
+    /// The endpoint may open connections to other stacks, even on an `ISOLATED` network.
     pub const PROXY: u32 = 32;
     /// The endpoint is Skep's gateway, which may connect to every endpoint.
     pub const GATEWAY: u32 = 64;
     /// Published ports and the gateway treat the container like an outside client. This flag is set only on
     /// the container's own node.
     pub const CONFINED: u32 = 128;
-    /// The container was already running when flow tracking began, so some of its connections may have no
-    /// flow entry.
+    /// The container was already running when network policy began to apply to it. Its connections from
+    /// before that time may have no entry in the flow table.
     pub const TRACKED_LATE: u32 = 256;
     /// The flags that make the data plane check and track the endpoint's traffic.
     pub const ANY_POLICY: u32 =
@@ -175,8 +176,8 @@ pub const RESOLVED_LIFETIME_S: u32 = 3600;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct ResolvedValue {
-    /// The identities of the DNS patterns that matched, newest first. Unused slots are 0. The ports are in
-    /// `RULES`, so a removed pattern stops working at once.
+    /// The identities of the DNS patterns whose names resolved to this address, newest first. Unused slots
+    /// are 0. The allowed ports are looked up in `RULES`, so removing a pattern's rule takes effect at once.
     pub patterns: [u64; 4],
     /// The time after which no new connection is allowed, in seconds of CLOCK_MONOTONIC.
     pub expires_s: u32,

@@ -117,10 +117,12 @@ impl Ranking {
         column_of(&self.columns, column).map_or(0, |column| column.node)
     }
 
-    /// Returns the version of the task list in which `task` may have caused a node to leave this row, or 0 if
-    /// there is none. The result is at most `version`. `self` must be the complete ranking at `version`.
+    /// Returns the version of the task list in which a change to `task` may have removed a node from this
+    /// row, or 0 if there is no such version. `self` must be the complete ranking at `version`, and the
+    /// result is at most `version`.
     ///
-    /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
+    /// A node leaves a row in two cases: its own task is removed or starts to drain, or a new task pushes the
+    /// node out of a full row.
     #[inline(always)]
     pub fn eviction(&self, index: u16, task: &TaskValue, version: u32) -> u32 {
         let min_score = self.columns[COLUMNS - 1].score;

@@ -43,10 +43,11 @@ pub const MARK_GONE: u32 = 1;
 /// A node's status in the map `MARKS`: the node's agent is down, but its kernel still forwards. Existing
 /// flows continue, and new flows prefer other nodes.
 pub const MARK_SILENT: u32 = 2;
-/// How long a node counts as recovering after its mark is removed, in seconds. Flows that opened while the
-/// node was marked are on other nodes, and may not have routes yet.
+/// How long a node counts as recovering after it or its agent was down, in seconds. Flows that opened during
+/// the outage went to other nodes, and those nodes may not have announced them yet.
 ///
-/// A value in `MARKS` above [`MARK_SILENT`] is the end of this period, in seconds of CLOCK_MONOTONIC.
+/// While a node recovers, its value in `MARKS` is the end of this period, in seconds of CLOCK_MONOTONIC. Such
+/// a value is always above [`MARK_SILENT`].
 pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
 
 /// The node's configuration. The loader writes it into the programs' read-only data.
@@ -151,7 +152,8 @@ pub const ENDPOINT_SERVING: u32 = 1;
 pub const ENDPOINT_ENCRYPTED: u32 = 2;
 /// `EndpointValue::flags`: network policy applies to the endpoint, so its traffic is checked and tracked.
 pub const ENDPOINT_POLICY: u32 = 4;
-/// `EndpointValue::flags`: the endpoint's container is local, and cannot forward packets for its own address.
+/// `EndpointValue::flags`: the endpoint's container is on this node and lacks `NET_ADMIN`. It cannot forward
+/// a packet that is addressed to it.
 pub const ENDPOINT_LEAF: u32 = 8;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -320,8 +322,8 @@ pub struct PublishedValue {
     pub network: u32,
     pub algorithm: u32,
     pub target_port_be: u16,
-    /// The number of retired task records, which describe earlier versions of the list. They follow the
-    /// current tasks in `TASKS`.
+    /// The number of *retired* records: tasks as they were in earlier versions of the list. These records
+    /// follow the current tasks in `TASKS`.
     pub retired: u16,
     /// Bits of [`published`].
     pub flags: u32,
@@ -347,9 +349,9 @@ pub const NO_ROWS: u32 = u32::MAX;
 
 /// The resolution of [`PublishedValue::version`]. 32 bits last for 17 years of uptime.
 pub const VERSIONS_PER_S: u32 = 8;
-/// For this many seconds after the task list changes, other nodes may still lack the route to a displaced
-/// flow (`flow_route.rs`). This covers several lost announcements, and the time until the managers give up on
-/// a node whose agent is down.
+/// How long a published port counts as recently changed after its task list changes, in seconds. During this
+/// time, nodes may still lack the routes to flows whose hash now selects another node (`flow_route.rs`). The
+/// time allows for several lost announcements, and for the managers to give up on a node whose agent is down.
 pub const SETTLE_TIME_S: u32 = 60;
 
 /// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
@@ -367,7 +369,8 @@ pub mod published {
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
-    /// Set by the loader after [`BY_CLIENT`] has changed: open connections may have begun in another row.
+    /// The loader sets this after [`BY_CLIENT`] was switched on or off. The switch changes the hash, so an
+    /// open connection may now hash to another row than when it began.
     pub const AFFINITY_CHANGED: u32 = 8;
     /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall,
     /// which forwards them.

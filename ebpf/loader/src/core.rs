@@ -1,10 +1,10 @@
 //! The pure functions of the loader. `map_contents` computes the maps' contents, and `policy` adds network
 //! policy to them. `port_groups` groups published ports, and `backend_rows` ranks their tasks.
 //! `slot_allocator` places task lists and rows in arrays. `table_sizes` sizes the flow tables, and
-//! `flow_eviction` chooses flows to evict. `local_access` lists the addresses at which local processes reach
-//! published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs to a
-//! kernel without BTF. `task_history` versions the task lists, and `flow_routes` finds displaced flows.
-//! `uplinks` lists the interfaces on which outside traffic arrives.
+//! `flow_eviction` chooses flows to evict. `local_addresses` lists the addresses at which local processes
+//! reach published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs
+//! to a kernel without BTF. `task_list_history` versions the task lists, and `flow_routes` finds displaced
+//! flows. `uplink_map` lists the interfaces on which outside traffic arrives.
 
 pub mod backend_rows;
 pub mod btf_fallback;
@@ -12,11 +12,11 @@ pub mod diff;
 pub mod flow_eviction;
 pub mod flow_routes;
 pub mod free_list;
-pub mod local_access;
+pub mod local_addresses;
 pub mod map_contents;
 pub mod policy;
 pub mod port_groups;
 pub mod slot_allocator;
 pub mod table_sizes;
-pub mod task_history;
-pub mod uplinks;
+pub mod task_list_history;
+pub mod uplink_map;

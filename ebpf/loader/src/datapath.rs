@@ -34,7 +34,7 @@ use aya::Ebpf;
 use skep_common::{FileError, chain};
 use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 
-use crate::core::local_access::local_addresses;
+use crate::core::local_addresses::local_addresses;
 use crate::core::map_contents::{Contents, contents, network_order};
 use crate::core::policy::{Actual, EgressNetworks};
 use crate::core::slot_allocator::ArrayContents;

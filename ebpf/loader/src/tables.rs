@@ -223,8 +223,9 @@ pub struct LocalEndpoint {
     pub ifindex: u32,
     /// A unique, nonzero number for the container. All its endpoints share it.
     pub container: u32,
-    /// Whether the container is known to lack `NET_ADMIN`, so that packets for its address end there. Only
-    /// such a container gets large packets by the fast path (`ebpf/programs/src/bin/datapath/fast_path.rs`).
+    /// Whether the container is known to lack `NET_ADMIN`, so that it cannot forward a packet that is
+    /// addressed to it. Only such a container gets large packets by the fast path
+    /// (`ebpf/programs/src/bin/datapath/fast_path.rs`).
     pub is_leaf: bool,
 }
 

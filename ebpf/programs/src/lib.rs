@@ -3,22 +3,22 @@
 //!
 //! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and
 //! [`family`] covers the differences between IPv4 and IPv6. [`checksum`] and [`nat`] change headers.
-//! [`response`] and [`neighbour`] build replies. [`validate`] finds invalid packets, and [`flood`] detects
-//! SYN floods. [`mesh`] chooses a task. [`flow_sampler`] samples packets for `skep flows`.
-//! [`host_socket_rules`] decides how the node's own processes connect to published ports, and which ports
-//! they cannot bind.
+//! [`response`] and [`neighbour`] build replies. [`invalid_packets`] finds invalid packets, and
+//! [`flood_detection`] detects SYN floods. [`mesh`] chooses a task. [`flow_sampler`] samples packets for
+//! `skep flows`. [`host_socket_rules`] decides how the node's own processes connect to published ports, and
+//! which ports they cannot bind.
 #![no_std]
 
 pub mod checksum;
 pub mod family;
-pub mod flood;
+pub mod flood_detection;
 pub mod flow_sampler;
 pub mod headers;
 pub mod host_socket_rules;
+pub mod invalid_packets;
 pub mod mesh;
 pub mod nat;
 pub mod neighbour;
 pub mod packet;
 pub mod parse;
 pub mod response;
-pub mod validate;

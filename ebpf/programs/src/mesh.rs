@@ -1,5 +1,5 @@
-//! Chooses the task for a packet to a published port. `bin/datapath/balancer.rs` implements [`Node`] with the
-//! eBPF maps.
+//! Chooses the task for a packet to a published port. `bin/datapath/task_selection.rs` implements [`Node`]
+//! with the eBPF maps.
 //!
 //! A flow's *row* is its ranked list of tasks. The entry node sends the packet to the node of the first task
 //! in the row. That node either has the flow, or knows which node has it ([`skep_ebpf_common::RouteKey`]), or
@@ -18,11 +18,12 @@ use self::flow_search::phase;
 use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
 
-/// The max number of hops before a packet returns to its entry node. The first hop leads to the row's first
-/// node. That node may redirect the packet if its table is newer. The last hop follows a flow route.
+/// The max number of hops that a packet may take after leaving its entry node. The first hop leads to the
+/// row's first node. If that node has a newer task list, a second hop leads to the first node of its own row.
+/// The last hop follows a flow route.
 pub const MAX_HOPS: u8 = 3;
-/// How many times the entry node may visit itself for one packet: once in each of the search phases `FIRST`,
-/// `ENTRY`, `OPEN` and `DELEGATE`.
+/// How many times the entry node may look for one packet's flow among its own tasks: once in each of the
+/// search phases `FIRST`, `ENTRY`, `OPEN` and `DELEGATE`.
 const MAX_LOCAL_VISITS: usize = 4;
 
 /// Initializes the state for a packet that comes straight from its client.
@@ -99,7 +100,7 @@ fn find_displaced<N: Node>(node: &mut N) -> Action {
                 return Action::Deliver;
             }
         } else if node.state().cursor.phase >= phase::OPEN {
-            // The flow was not found, so the route is stale.
+            // The search has ended without finding the flow on any node, so the route is stale.
             node.remove_route();
         } else if redirect(node, route.node) {
             return Action::Forward;
@@ -133,17 +134,17 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // Refuse only if the entry node is another node, and has reported that the port did not change
-        // recently. Only the entry node knows whether it has been sending new flows elsewhere to avoid a
-        // node.
+        // Refuse without a search only if this is not the entry node. The entry node has then reported that
+        // nothing changed recently. It alone knows whether it has been diverting new flows from a node that
+        // was down.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };
     if is_new && node.can_open() {
         return Action::Open;
     }
-    // The entry node's task list may be out of date, so try this node's own row. If a flow was opened that
-    // way (phase `DELEGATE`), its later packets must take the same path.
+    // The entry node's task list may be out of date, so redirect the packet to the first node of the row as
+    // this node computes it. The phase `DELEGATE` opens flows there, so later packets must look there too.
     let tries_own_row = phase == phase::DELEGATE || (is_first && !is_new);
     if tries_own_row && node.state().hop == 1 && !is_expected(node) && redirect_to_first(node) {
         return Action::Forward;

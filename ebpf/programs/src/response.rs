@@ -58,8 +58,9 @@ pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Rese
         20,
     )));
     [tcp[16], tcp[17]] = (half as u16).to_be_bytes();
-    // The kernel sets the field to !(!field + remainder), which must equal !(half + header). In ones'
-    // complement, !x is -x.
+    // Without offload, the kernel sets the checksum field to `!(!field + remainder)`. The field holds `half`,
+    // and the result must be `!(half + header)`. In ones' complement `!half` is `-half`, so the remainder
+    // must contain `half` twice.
     Reset {
         tcp,
         remainder: half + half + header,

@@ -45,15 +45,16 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an order is polled while it waits for its TXT records.
 const DNS_POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The extra delay after all nodes have a challenge response. It is needed because their gateways receive the
-/// response slightly later.
+/// The extra delay between all nodes having a challenge response and the request for validation. It gives
+/// each node's agent time to pass the response on to its gateway.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
-/// How long an order is skipped after an error. It is longer than [`SERVER_BACKOFF`], so that other orders
-/// are tried first when the server's backoff ends.
+/// How long an order is skipped after an error. It is longer than [`SERVER_BACKOFF`], so that the order that
+/// failed is not the first to be tried when the server's backoff ends.
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
-/// The time between two batches of renewal info queries. A new leader must query every certificate.
+/// The time between two batches of queries for renewal info. It spreads out the queries of a new leader,
+/// which must ask the ACME server about every certificate.
 const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Seconds to wait before querying the ACME server for renewal info again, if the last query returned no
 /// info.
@@ -426,7 +427,8 @@ impl Controller {
         let result = match self.acme(context, server).await {
             Ok(acme) => acme.renewal_info(certificate).await,
             Err(error) => {
-                // The query stays due, so without a backoff every pass would contact the server again.
+                // The renewal query is still due after this error. Without a backoff, every reconcile pass
+                // would contact the ACME server again.
                 self.backoff_until = Instant::now() + SERVER_BACKOFF;
                 return Err(error);
             }
@@ -459,9 +461,9 @@ impl Controller {
         Ok(self.acme.insert(acme))
     }
 
-    /// Records an order's error. An order in flight survives a temporary error of the ACME server, and is
-    /// polled again later. Any other error fails the attempt, except an error of the manager, which is only
-    /// returned.
+    /// Records an order's error. After a temporary error of the ACME server, an order in flight continues and
+    /// is polled again later. An error of the manager is returned without being recorded. Any other error
+    /// fails the attempt.
     async fn record_failure(
         &mut self,
         context: &PassContext,

@@ -9,6 +9,6 @@ pub mod keys;
 pub mod lease;
 pub mod lease_status;
 pub mod message;
-pub mod node_state;
 pub mod path_fault;
 pub mod probe_spec;
+pub mod state_machine;

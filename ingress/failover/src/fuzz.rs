@@ -11,8 +11,8 @@ use skep_fuzz::{Format, Target, reach};
 use crate::core::lease::Environment;
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, ClaimResponse, MAX_LEN, Message, Part, Tenure, Verdict};
-use crate::core::node_state::Node;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
+use crate::core::state_machine::Node;
 
 const NODES: [u32; 3] = [1, 2, 3];
 const HOSTILE: u32 = 3;

@@ -11,9 +11,9 @@
 //! - [`core::detector`] decides which nodes are alive.
 //! - [`core::lease`] decides which node holds an address.
 //! - [`core::ended_tasks`] tracks the tasks that other nodes report as ended.
-//! - [`core::node_state`] combines these parts, with one clock, an outbox and a list of events.
+//! - [`core::state_machine`] combines these parts, with one clock, an outbox and a list of events.
 //! - [`io::probe_handle`] starts the thread, and offers the results on watch channels.
-//! - [`io::probe_loop`] sends and receives with high priority ([`io::priority`]). The thread gets its
+//! - [`io::probe_loop`] sends and receives with high priority ([`io::thread_priority`]). The thread gets its
 //!   configuration from a watch channel, and reports each result to the [`Sink`] first.
 
 mod core;

@@ -7,7 +7,7 @@
 //!   mistakes in them.
 //! - [`middlewares`] implements passwords, redirects, headers and limits. [`middleware_chain`] runs a
 //!   router's middlewares.
-//! - [`framing`] refuses ambiguous requests. [`request_target`] percent-encodes request targets.
+//! - [`request_validation`] refuses ambiguous requests. [`request_target`] percent-encodes request targets.
 //!   [`forwarding_headers`] sets the forwarding headers. [`deny_list`] holds the banned clients.
 //! - [`load_balancing`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`]
 //!   chooses what a full gateway evicts.
@@ -18,7 +18,6 @@ pub(crate) mod compression;
 pub(crate) mod deny_list;
 pub(crate) mod eviction;
 pub(crate) mod forwarding_headers;
-pub(crate) mod framing;
 pub(crate) mod go_regex;
 pub mod known_labels;
 pub mod label_problem;
@@ -31,6 +30,7 @@ pub(crate) mod proxy_protocol;
 pub mod request;
 pub(crate) mod request_counters;
 pub(crate) mod request_target;
+pub(crate) mod request_validation;
 pub mod route_status;
 pub(crate) mod rule;
 pub mod settings;

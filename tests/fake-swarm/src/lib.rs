@@ -9,9 +9,9 @@ use prost::Message;
 use skep_fuzz::reach;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned};
+use skep_orchestrator::task_failures::FailureTracker;
 use skep_orchestrator::{check, feature_level};
 
 /// The same id as the manager of the API's tests has.

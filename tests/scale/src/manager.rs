@@ -14,7 +14,7 @@ use skep_manager::*;
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, has_ended, should_run};
-use skep_orchestrator::{authorization, feature_level, root_ca};
+use skep_orchestrator::{authorization, feature_level, trusted_roots};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -191,8 +191,8 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         state: NodeState::Unknown as i32,
         max_level: hello.newest_level,
         key: request.key_digest(),
-        trust_digest: root_ca::digest(&cluster.root_ca_cert),
-        issuer_digest: root_ca::digest(&cluster.root_ca_cert),
+        trust_digest: trusted_roots::digest(&cluster.root_ca_cert),
+        issuer_digest: trusted_roots::digest(&cluster.root_ca_cert),
         ..Node::default()
     };
     running

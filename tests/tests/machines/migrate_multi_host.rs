@@ -279,7 +279,7 @@ fn with_autolock(swarm: &Swarm) -> Result<()> {
 }
 
 /// The second manager loses its power between the two steps of its demotion
-/// (`agent/migrate/src/engine/multi_host/roles.rs`).
+/// (`agent/migrate/src/engine/multi_host/role_changes.rs`).
 fn with_lost_majority(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     let second = swarm.machines.machine(2);

@@ -45,7 +45,7 @@ const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 /// of the C library for the simulation.
 const UNSAFE_ALLOWED: &[&str] = &[
     "agent/network/src/io/async_fd.rs",
-    "ingress/failover/src/io/priority.rs",
+    "ingress/failover/src/io/thread_priority.rs",
     "tests/fuzz/src/coverage.rs",
     "tests/fuzz/src/memory.rs",
     "tests/sim-kernel/src/lib.rs",

@@ -1,6 +1,6 @@
 //! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from
-//! a directory. `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a
-//! backup.
+//! a directory. `control/orchestrator/src/backup_file.rs` defines the file's contents, and `restore.rs`
+//! restores a backup.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -16,7 +16,7 @@ use skep_common::disk::sync_parent_dir;
 use skep_common::if_found;
 use skep_host::say;
 use skep_model::api::backup::{KeyRequest, KeyResponse};
-use skep_orchestrator::backup::{Backup, BackupKey, MAGIC};
+use skep_orchestrator::backup_file::{Backup, BackupKey, MAGIC};
 use skep_orchestrator::state::node_name;
 
 /// The file name of a backup in a directory, with the time in UTC. The names sort by age.

@@ -1,5 +1,5 @@
-//! Defines the options and tables of `skep dns zone add`, `ls` and `rm`. `control/api/src/dns.rs` checks the
-//! requests and zone names.
+//! Defines the options and tables of `skep dns zone add`, `ls` and `rm`. `control/api/src/dns_zones.rs`
+//! checks the requests and zone names.
 
 use std::time::Duration;
 

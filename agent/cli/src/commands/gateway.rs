@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task};
-use skep_client::json::text;
+use skep_client::json_accessors::text;
 use skep_client::output::Output;
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
 use skep_gateway::feed::Labels;
@@ -45,7 +45,8 @@ const HTTPS_PORT: u16 = 8443;
 const DRAIN_TIMEOUT: &str = "10m";
 /// The gateway's user and group, which nothing else uses.
 const USER: &str = "65532:65532";
-/// How long `on` waits for the next gateway to run. An update replaces one gateway at a time.
+/// How long `skep gateway on` waits for each further gateway task to run. The timeout starts again with each
+/// one, because an update replaces one gateway at a time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -224,7 +225,8 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
     wait_until_running().await
 }
 
-/// Adds wildcards to the list in `settings`, or else to the gateway's current list.
+/// Adds the wildcard names in `added` to the wildcard list in `settings`. If `settings` has no such list,
+/// starts from the list in the gateway's `current` labels.
 fn add_wildcards(settings: &mut Labels, current: &Labels, added: &[String]) {
     if added.is_empty() {
         return;
@@ -291,8 +293,8 @@ fn apply_options(mut spec: Value, options: &OnOptions, settings: &BTreeMap<Strin
     spec
 }
 
-/// Counts the gateways that run with the current spec. An update skips paused nodes, so any spec counts
-/// there.
+/// Counts the gateways that run with the current spec. On a paused node, a gateway with an older spec counts
+/// too, because updates skip paused nodes.
 fn count_running(tasks: &[Task], paused: &BTreeSet<NodeId>) -> usize {
     let running = tasks.iter().filter(|task| task.status.state == "running");
     running
@@ -346,7 +348,7 @@ async fn off() -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use skep_client::json::list;
+    use skep_client::json_accessors::list;
 
     use super::*;
     use crate::commands::from_json;

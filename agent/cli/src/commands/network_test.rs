@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task, demultiplex_log};
 use skep_client::get;
-use skep_client::json::{list, text};
+use skep_client::json_accessors::{list, text};
 use skep_docker::engine::builtin_images;
 use skep_host::{say, say_error};
 use skep_model::{Availability, NodeId};
@@ -135,7 +135,8 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         let address: IpAddr = node.status.addr.parse().ok()?;
         Some((name(node), SocketAddr::new(address, port)))
     });
-    // Pass two nodes, so that each container has at least one target on another node.
+    // Give the containers the published port of two nodes as targets. At least one of the two is then not the
+    // container's own node.
     let targets = entries
         .clone()
         .take(2)
@@ -226,9 +227,9 @@ async fn check_published_port(
     }
 }
 
-/// Calls `probe` twice for each of `count` nodes. All nodes' ports are checked at once, so a batch gets one
-/// node's share of [`MAX_CONNECTIONS`]. Stops after a batch with a failure, because each failure takes
-/// seconds.
+/// Calls `probe` twice for each of `count` nodes, in batches of concurrent calls. This function runs for all
+/// nodes at the same time, so a batch has at most [`MAX_CONNECTIONS`] / `count` calls. Stops after a batch
+/// with a failure, because each failure takes seconds.
 async fn probe_in_batches<F: Future<Output = Result<SourceAddress, String>>>(
     count: usize,
     probe: impl Fn() -> F,

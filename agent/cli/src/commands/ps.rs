@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skep_client::escape;
-use skep_client::json::text;
+use skep_client::json_accessors::text;
 use skep_client::output::Format;
 use skep_model::api::containers::ContainerInfo;
 

@@ -1,6 +1,6 @@
 //! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and prints the
-//! next steps. The agent does the work in `agent/node/src/daemon/restore.rs` and
-//! `agent/node/src/daemon/reconnect.rs`.
+//! next steps. The agent does the work in `agent/node/src/daemon/swarm_restore.rs` and
+//! `agent/node/src/daemon/swarm_reconnect.rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,8 @@ use skep_client::prompt::prompt_hidden;
 use skep_client::restore::{AddressArgs, send};
 use skep_client::{decode, post_long_running};
 use skep_host::say;
-use skep_model::restore::ReconnectRequest;
-use skep_orchestrator::backup::{self, Backup, BackupKey};
+use skep_model::recovery_requests::ReconnectRequest;
+use skep_orchestrator::backup_file::{self, Backup, BackupKey};
 use skep_orchestrator::feature_level;
 use skep_orchestrator::state::node_name;
 
@@ -36,7 +36,7 @@ pub struct Options {
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let name = options.file.display().to_string();
     let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
-    backup::check(&file).with_context(|| name.clone())?;
+    backup_file::check(&file).with_context(|| name.clone())?;
     let key = read_key(options.key_file.as_deref())?;
     let backup = Backup::open(&file, &key, feature_level::LATEST).with_context(|| name.clone())?;
     if options.check {

@@ -1,5 +1,5 @@
 //! `skep stats`: shows CPU, memory and traffic of the tasks on all nodes, as `docker stats` does for one
-//! node. Sets the refresh interval. `control/model/src/stats.rs` defines the metrics.
+//! node. Sets the refresh interval. `control/model/src/resource_usage.rs` defines the metrics.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

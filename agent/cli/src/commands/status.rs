@@ -45,8 +45,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     })
 }
 
-/// Explains why the agent is unreachable if the Engine is in Swarm mode. The agent serves no API in that
-/// case.
+/// Replaces the connection `error` with an explanation if the Docker Engine is in Swarm mode, because the
+/// agent then serves no API. Otherwise returns `error` unchanged.
 async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::engine_socket(engine);
     let engine = Engine::new(socket.clone());
@@ -54,7 +54,8 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
         return error;
     }
     let problem = async {
-        // Ignore errors of this check. It lists Docker Swarm's services, which workers cannot do.
+        // An error of `conflict_warning` is ignored. That function lists Docker Swarm's services, which
+        // always fails on a worker.
         let conflict = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
         anyhow::Ok(
             conflict

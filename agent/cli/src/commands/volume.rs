@@ -2,7 +2,7 @@
 //! `docker volume` covers only one node.
 
 mod backups;
-mod choose;
+mod choose_data;
 mod jobs;
 mod move_format;
 mod moves;
@@ -57,7 +57,7 @@ pub enum VolumeCommand {
         all: bool,
     },
     /// Choose the data for a volume whose tasks wait: that of a node, the standby copy, a backup, or none
-    Choose(choose::ChooseOptions),
+    Choose(choose_data::ChooseOptions),
     /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No
     /// data is removed
     Forget { volume: String },
@@ -162,7 +162,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
                 "no such move or job is under way: see 'skep volume moves' and 'skep volume jobs'"
             );
         }
-        VolumeCommand::Choose(options) => choose::run(options).await?,
+        VolumeCommand::Choose(options) => choose_data::run(options).await?,
         VolumeCommand::Replication(options) => replication::run(options).await?,
         VolumeCommand::Failover(options) => replication::fail_over(options).await?,
         VolumeCommand::Watchdog { state_dir, run_dir } => watchdog::run(&state_dir, &run_dir).await?,

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use skep_model::ServiceSpec;
 use skep_orchestrator::service_defaults;
 
-use super::stack::IMAGE_LABEL;
+use super::desired_stack::IMAGE_LABEL;
 
 /// The fields whose values are shown.
 const SHOWN: [&str; 4] = ["Image", "Replicas", "Ports", "Constraints"];

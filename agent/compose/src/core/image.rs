@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use skep_model::{Platform, ServiceSpec};
 
-use super::stack::IMAGE_LABEL;
+use super::desired_stack::IMAGE_LABEL;
 
 /// When to query the registry, as in `docker stack deploy --resolve-image`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -79,8 +79,8 @@ pub fn pin(spec: &mut ServiceSpec, distribution: &Distribution) {
     let mut platforms = Vec::new();
     for ImagePlatform { architecture, os } in distribution.platforms.iter().flatten() {
         let platform = Platform {
-            // `arm` would match no node, because nodes include the variant in the name of this architecture
-            // (moby/swarmkit#2294).
+            // Leave the architecture empty for `arm`. Nodes report it with a variant, such as `armv7l`, so
+            // plain `arm` would match no node (moby/swarmkit#2294).
             architecture: if architecture == "arm" { "" } else { architecture }.to_string(),
             os: os.clone(),
         };

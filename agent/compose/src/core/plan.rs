@@ -8,10 +8,10 @@ use skep_model::{RestartCondition, ServiceId, ServiceSpec};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::state::is_job;
 
+use super::desired_stack::{Stack, StackService};
 use super::diff;
 use super::progress::is_active;
-use super::stack::{Stack, StackService};
-use super::swarm::Swarm;
+use super::swarm_state::Swarm;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {

@@ -50,7 +50,8 @@ pub struct Failure {
 pub struct Progress {
     timeout: Duration,
     is_changed: bool,
-    /// Whether the service was being rolled back to the project's spec before the deployment.
+    /// Whether the service already had the project's spec before this deployment, as the result of a
+    /// rollback. That earlier rollback is not a failure of this deployment.
     was_rollback: bool,
     /// The tasks that had ended before the deployment.
     history: BTreeSet<TaskId>,
@@ -65,7 +66,8 @@ pub struct Progress {
 impl Progress {
     /// Starts tracking a service. `service` and `tasks` are the state before the deployment.
     pub fn new(service: Option<&Service>, tasks: &[&Task], is_changed: bool, timeout: Duration) -> Self {
-        // An unchanged job continues the run of an interrupted deployment, so its failures count.
+        // If a job is unchanged, this deployment continues the run that an interrupted deployment began. The
+        // tasks that have already failed in that run therefore count as failures of this deployment.
         let is_resumed = !is_changed && service.is_some_and(|service| is_job(&service.spec));
         let ended = tasks.iter().filter(|task| has_ended(task) && !is_resumed);
         Self {
@@ -303,8 +305,8 @@ impl Counts {
     }
 }
 
-/// Whether the task runs or is about to. A task that waits for a restart or fits no node does not count,
-/// because a broken job could otherwise never be replaced.
+/// Whether the task runs or is about to. A task that waits for a restart or fits no node does not count. A
+/// deployment waits for a job's active tasks, so such a task would keep it from ever replacing a broken job.
 pub fn is_active(task: &Task) -> bool {
     let is_unschedulable = task.status.state == "pending" && !task.status.err.is_empty();
     should_run(task) && !has_ended(task) && task.desired_state != "ready" && !is_unschedulable

@@ -9,9 +9,9 @@ use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{SecretOrConfigKind, ServiceSpec};
 use skep_orchestrator::template::spec::expand_with_placeholders;
 
+use super::desired_stack::{PROJECT_LABEL, Report, Stack};
 use super::plan::{Action, Step, obsolete_services};
-use super::stack::{PROJECT_LABEL, Report, Stack};
-use super::swarm::Swarm;
+use super::swarm_state::Swarm;
 use super::translate::{Client, FileInfo, translate};
 use super::{diff, image, project, unsupported};
 

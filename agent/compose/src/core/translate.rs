@@ -18,10 +18,10 @@ use skep_model::{Driver, EndpointSpec, ServiceSpec, TaskSpec};
 use skep_orchestrator::local_image;
 use skep_orchestrator::network::allow_list;
 
+use super::desired_stack::{IMAGE_LABEL, Report, Stack, StackService};
 use super::image;
 use super::project::{Project, Service};
-use super::stack::{IMAGE_LABEL, Report, Stack, StackService};
-use super::swarm::Swarm;
+use super::swarm_state::Swarm;
 use context::Context;
 pub use context::{Client, FileInfo};
 

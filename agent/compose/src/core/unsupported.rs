@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
+use super::desired_stack::Report;
 use super::project::Project;
-use super::stack::Report;
 
 /// The keys of a service that Compose has already applied, or that only its own commands use.
 const IGNORED: [&str; 6] = [

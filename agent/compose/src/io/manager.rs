@@ -17,10 +17,10 @@ use skep_model::{
     STACK_LABEL, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId,
 };
 
+use crate::core::desired_stack::{NetworkRequest, Stack};
 use crate::core::image::Distribution;
 use crate::core::project::Project;
-use crate::core::stack::{NetworkRequest, Stack};
-use crate::core::swarm::Swarm;
+use crate::core::swarm_state::Swarm;
 
 const LOG_LINES: usize = 10;
 
@@ -200,7 +200,8 @@ pub async fn remove_service(service: &Service) -> anyhow::Result<()> {
         .with_context(|| format!("remove service {}", service.spec.name))
 }
 
-/// Returns the last lines of a task's log. The log of a task with a terminal has no frames.
+/// Returns the last lines of a task's log. With `has_tty`, the API sends the log as plain text, without
+/// Docker's stream headers.
 pub async fn log_tail(task: &Task, has_tty: bool) -> anyhow::Result<String> {
     let log = get_bytes(&format!(
         "/tasks/{}/logs?stdout=1&stderr=1&tail={LOG_LINES}",

@@ -39,7 +39,8 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
     match (method, segments.as_slice()) {
         ("GET", ["skep", "watch"]) => Ok(Action::Forward(target(&format!("changes={can_change}")))),
         ("GET", ["events"]) => Ok(Action::Forward(target(&swarm_events_query(query)))),
-        // Queries are rejected, because a filter would let the client test guesses of a redacted label.
+        // These requests must have no query string. With a label filter, the client could guess the value of
+        // a redacted label, and see from the result whether the guess is right.
         (
             "GET",
             ["services" | "tasks" | "nodes" | "networks"]

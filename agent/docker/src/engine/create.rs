@@ -230,8 +230,8 @@ fn host_config(
         soft: Some(u.soft),
         hard: Some(u.hard),
     });
-    // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's
-    // embedded resolver.
+    // The spec's DNS settings also take effect on overlay networks. There, Skep's DNS server forwards queries
+    // for names outside the swarm to the Engine's embedded resolver, which uses these settings.
     let mut dns = spec.dns.clone().unwrap_or_default();
     dns.nameservers
         .extend(context.docker_upstream.map(|address| address.to_string()));
@@ -315,9 +315,9 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     hosts.iter().flat_map(entry).collect()
 }
 
-/// Builds the endpoint settings. An overlay endpoint gets a fixed address and no aliases: the Engine must not
-/// resolve service names, because it does not know the VIPs. Driver options are passed through, because the
-/// Engine handles some of them for any driver.
+/// Builds the settings of a container's endpoint on one network. An overlay endpoint gets a fixed address and
+/// no aliases: the Engine must not resolve service names, because it does not know the virtual IPs. The
+/// task's driver options are passed on to the Engine, which applies some of them itself, whatever the driver.
 fn endpoint(
     task: &TaskAssignment,
     attachment: Option<&NetworkAttachment>,
@@ -330,7 +330,8 @@ fn endpoint(
     let options = requested.map(|n| n.driver_opts.clone()).unwrap_or_default();
     let options = Some(options.into_iter().collect()).filter(|o: &HashMap<_, _>| !o.is_empty());
     if v4(&attachment.addresses).is_none() {
-        // The Engine assigns the address, and resolves these names for its other containers on the network.
+        // The task has no fixed address on this network, so the Engine assigns one. The Engine also resolves
+        // the service's name and aliases for the other containers on the network.
         let aliases = requested.map(|n| n.aliases.clone()).unwrap_or_default();
         return Ok(EndpointSettings {
             aliases: Some([vec![task.service.name.clone()], aliases].concat()),

@@ -74,10 +74,10 @@ impl Engine {
     }
 
     /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads a plugin
-    /// on first use, so this function lists the volumes, which uses every plugin.
+    /// only on first use. This function lists the volumes, because the Engine then calls every plugin.
     ///
-    /// The Engine discovers network drivers at the same time, including Skep's. A stale plugin file then does
-    /// not delay later list calls.
+    /// The Engine also loads the plugin files of network drivers, including Skep's. If a plugin file is
+    /// stale, it delays this call instead of later ones.
     pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -102,8 +102,8 @@ impl Engine {
 }
 
 /// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go
-/// `Describe`). Always adds the `overlay` driver, because the Engine knows it only as `skep`, and lists it
-/// only after a network has used it.
+/// `Describe`). Skep's network driver always appears as `Network/overlay`. The Engine itself calls that
+/// driver `skep`, and lists it only after a network has used it.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),

@@ -38,8 +38,9 @@ impl Engine {
         if_exists(with_timeout("inspect volume", name, READ_TIMEOUT, docker.inspect_volume(name)).await)
     }
 
-    /// Checks the volumes that `mounts` declares as local. Sets [`label::DATA_ELSEWHERE`] if all of them
-    /// exist on this node with another driver, or with driver options.
+    /// Adds the label [`label::DATA_ELSEWHERE`] to `params` if the task's volumes only seem to be local. That
+    /// is the case if every volume that `mounts` declares as local already exists on this node with another
+    /// driver, or with driver options.
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],

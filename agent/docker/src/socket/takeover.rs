@@ -153,8 +153,8 @@ fn has_unit(unit: &str) -> bool {
     dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
-/// Fails if the Engine is in Swarm mode. If the Engine is stopped, its state file is checked instead, because
-/// an Engine in Swarm mode would not start with live-restore on.
+/// Fails if the Engine is in Swarm mode. A stopped Engine is checked too, through its swarm state file: the
+/// takeover turns live-restore on, and an Engine in Swarm mode cannot start with that option.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -183,8 +183,9 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Docker's `data-root`, which holds its images, containers and swarm state. While Docker is stopped, an
-/// option that its unit takes from a variable is not found.
+/// Docker's `data-root`, which holds its images, containers and swarm state. The result can be wrong while
+/// Docker is stopped: if the systemd unit takes `--data-root` from a variable, only the running process shows
+/// the value.
 pub async fn data_root() -> PathBuf {
     let command_line = dockerd_command().await.unwrap_or_default();
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
@@ -351,7 +352,8 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
 
 /// Undoes a failed [`take`]. `was_off` is true if live-restore was off before.
 async fn roll_back(was_off: bool, was_running: bool) -> anyhow::Result<()> {
-    // The marker is missing if the drop-in could not be written.
+    // `restore_engine_socket` switches live-restore off only if the systemd drop-in has
+    // `LIVE_RESTORE_MARKER`. That marker is missing if `take` failed to write the drop-in.
     let is_unrecorded = was_off && !has_live_restore_marker(DROP_IN);
     restore_engine_socket(was_running).await?;
     if is_unrecorded {

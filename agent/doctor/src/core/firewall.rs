@@ -109,7 +109,8 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
     );
     let frontend = match name.as_str() {
         FIREWALLD => Frontend::Firewalld(zone(&table)),
-        // ufw's rules cannot override a drop in another table.
+        // Suggest a ufw command only if the table that drops the packet has ufw's chains. A ufw rule cannot
+        // override a drop in another table.
         _ if table.contains_key("ufw-user-input") => Frontend::Ufw,
         "iptables" => Frontend::Iptables,
         table => Frontend::Nftables(table),
@@ -134,10 +135,13 @@ fn zone(table: &Table) -> &str {
 }
 
 /// Returns the table and rule that drop a container's packet. Skips the tables to which the agent will add
-/// its own accept rules:
-/// - iptables, unless the packet is forwarded and dockerd runs without the `DOCKER-USER` chain that those
-///   rules need.
-/// - firewalld, until the node joins a swarm. After that, the agent should have added the rules.
+/// its own accept rules.
+///
+/// The iptables table is skipped, with one exception. Accept rules for forwarded packets need the chain
+/// `DOCKER-USER`, so the table counts for such packets if dockerd runs without that chain.
+///
+/// firewalld's table is skipped until the node joins a swarm. After that, the agent should have added its
+/// rules.
 fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_managed = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,

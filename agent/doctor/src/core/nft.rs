@@ -119,7 +119,8 @@ fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
     }
     // An element with a comment wraps its value.
     let right = right["elem"].get("val").unwrap_or(right);
-    // Named sets are not looked up, and the catch-all element depends on the other elements.
+    // The result is unknown for a named set (`@name`), which this parser does not look up. It is also unknown
+    // for the catch-all element (`*`), which matches only if no other element does.
     if right == "*" || right.as_str().is_some_and(|name| name.starts_with('@')) {
         return RuleMatch::Maybe;
     }

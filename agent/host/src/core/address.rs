@@ -68,7 +68,7 @@ pub fn wildcard(address: IpAddr) -> IpAddr {
 }
 
 /// Returns the address to listen on. A wildcard becomes the IPv6 wildcard if `advertised` is an IPv6 address.
-/// The docker CLI sends 0.0.0.0, which means both families in Go.
+/// This is needed because the docker CLI sends 0.0.0.0 by default, which in Go means both IPv4 and IPv6.
 pub fn listen_for(mut listen: SocketAddr, advertised: IpAddr) -> SocketAddr {
     if listen.ip().is_unspecified() && advertised.is_ipv6() {
         listen.set_ip(wildcard(advertised));

@@ -2,7 +2,8 @@
 //! must be free, and how much space a full disk must regain before it is used again.
 //! `agent/node/src/state_dir_health.rs` reacts to the result.
 
-/// The min free space, in bytes. The node needs less, but other programs write to the disk, too.
+/// With fewer free bytes than this, the disk counts as full. The value is more than the node needs, because
+/// other programs also write to the disk.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 const MIN_FREE_INODES: u64 = 16;
 

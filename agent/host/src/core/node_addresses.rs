@@ -4,10 +4,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use skep_model::restore::AddressOptions;
+use skep_model::recovery_requests::AddressOptions;
 
 use super::address::{self, AddressError, Interface};
-use super::nat::{Nat, local_address};
+use super::nat_addresses::{Nat, local_address};
 
 /// The value that the docker CLI sends if `--listen-addr` is not given.
 const DEFAULT_LISTEN_ADDR: &str = "0.0.0.0:2377";
@@ -93,7 +93,8 @@ impl NodeAddresses {
         } else {
             SocketAddr::new(self.advertise.ip(), port)
         };
-        // An address that equals the old advertised address follows the new one, if the new one is local.
+        // If the listen or data path address was the same as the advertised address, it changes with the
+        // advertised address, provided that the new address is local.
         let follows = |address: IpAddr| address == self.advertise.ip() && is_local(advertise.ip());
         let listen = named_listen.unwrap_or_else(|| {
             let address = match self.listen.ip() {
@@ -109,7 +110,8 @@ impl NodeAddresses {
             "" => self.data_path,
             text => address::data_path(text, interfaces)?,
         };
-        // Only the user knows whether a non-local address is behind NAT or belonged to a lost host.
+        // Accept a non-local data path address only if the user specified it. Only the user knows whether
+        // such an address is behind NAT or belonged to a lost host.
         let is_explicit =
             !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
         if !is_explicit && !is_local(local_address(nat, data_path)) {

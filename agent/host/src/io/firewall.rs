@@ -28,8 +28,8 @@ pub async fn ip6tables_save() -> anyhow::Result<Vec<String>> {
 }
 
 /// Returns the rules of both variants of `program`, legacy and nft. `legacy_tables` is the file that lists
-/// the legacy variant's tables. It is read first, because running the legacy command would create missing
-/// tables.
+/// the legacy variant's tables. The legacy command runs only if that file lists the table `filter`, because
+/// the command would otherwise create the table.
 async fn save_all_variants(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
     let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
         return Ok(Vec::new());

@@ -111,8 +111,8 @@ fn spec_digest(spec: &ServiceSpec) -> String {
     STANDARD.encode(digest(&SHA256, &spec.encode_to_vec()))
 }
 
-/// Whether every task gets the same source for this mount. Returns false for sockets, because Skep replaces
-/// Docker's socket with its own.
+/// Whether the mount has the same source in every task, so that the source can be compared before and after a
+/// migration. Returns false for sockets, because Skep replaces Docker's socket with its own.
 fn is_stable(mount: &Mount) -> bool {
     !mount.source.is_empty() && !mount.source.ends_with(".sock") && !has_variable_source(mount)
 }

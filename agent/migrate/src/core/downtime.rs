@@ -1,5 +1,5 @@
 //! Estimates the downtime of services during a migration. The inputs are the services' settings and
-//! measurements of the running containers. `engine/downtime.rs` collects the inputs without changing
+//! measurements of the running containers. `engine/downtime_probe.rs` collects the inputs without changing
 //! anything.
 //!
 //! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate
@@ -159,8 +159,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         .collect();
     let count: u64 = specs.iter().map(|spec| task_count(spec)).sum();
     let times = measured.containers.iter().filter_map(|container| container.start);
-    // Use the fastest start as the cost of one container, because containers that started together slowed
-    // each other down.
+    // Take the shortest measured start time as the time that one container needs. The other measurements are
+    // too high, because containers that started together slowed each other down.
     let fastest_start = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
     let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
     let source = if fastest_start.is_some() {

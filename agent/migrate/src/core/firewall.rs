@@ -108,8 +108,9 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // All ports are open to all clients, so a single host needs no labels. With several hosts, the
-            // labels are kept, because an earlier migration step may have set a default allow list.
+            // All ports are open to all clients, so a swarm of one host needs no allow list labels. A swarm
+            // of several hosts keeps the services' labels. An earlier step of its migration may have set a
+            // stricter default allow list, which the labels must override.
             firewall.allowed.clear();
         }
     }
@@ -220,8 +221,8 @@ struct Verdict {
 }
 
 impl Verdict {
-    /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker
-    /// Swarm's routing mesh has no IPv6.
+    /// Finds the clients that can reach all `ports` on all `hosts`. Only the IPv4 rules can add to `reasons`,
+    /// which make the user decide. IPv6 rules do not, because Docker Swarm's routing mesh has no IPv6.
     fn evaluate(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
         let mut v4 = AddressSet::all_v4();
         let mut v6 = AddressSet::all_v6();

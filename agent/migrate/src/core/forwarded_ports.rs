@@ -55,10 +55,10 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
-/// Whether port forwarding could expose a restricted route of the Traefik `service`. A route is at risk if it
-/// allows the hosts' addresses, but not the addresses of Docker's routing mesh. In Docker Swarm, outside
-/// clients could not reach such a route. In Skep they could, because a forwarding host may use its own
-/// address as the source.
+/// Whether `service` is a Traefik whose IP allow lists would be bypassed by port forwarding. A forwarding
+/// host may replace the client's address with its own. So if a list admits the hosts' addresses, any outside
+/// client could pass it. Lists that also admit the addresses of Docker's routing mesh are ignored, because
+/// outside clients already pass them in Docker Swarm.
 pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;

@@ -51,7 +51,8 @@ impl MigrationState<'_> {
         let mut remaining_groups = self.groups();
         while self.nodes.iter().any(|node| !moved.contains(&node.id)) {
             let after = self.after_next_batch(&moved, &remaining_groups, first.take());
-            // Until half of the hosts are migrated, Docker Swarm has more capacity for the tasks.
+            // Until half of the hosts are migrated, Docker Swarm has more capacity than Skep. So groups of
+            // services stay in Docker Swarm until then, if they can.
             let is_half_done = 2 * moved.len() >= self.nodes.len();
             let migrates_early = |group: &mut Group| {
                 let is_due = is_half_done || !self.can_stay(group, &after);
@@ -138,8 +139,8 @@ impl MigrationState<'_> {
                 .any(|node| is_manager(node) && after.contains(&node.id));
             let is_other = first != Some(node.id.as_str());
             let has_last_node = after.contains(&self.last_node);
-            // Prefer the node that the user chose. Then prefer a batch without the last node, one without a
-            // manager, and a small one, in that order.
+            // Prefer the batch for the node that the user chose. The next criteria are, in this order: the
+            // batch lacks the node that runs the command, it has no manager, and it is small.
             let rank = (is_other, has_last_node, has_manager, after.len());
             (rank, after)
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use skep_model::*;
 use skep_network::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, is_assigned, is_job, node_name, should_run, task_name};
 
 use super::forwarded_ports::{forwardable_ports, would_trust_hosts};

@@ -21,7 +21,7 @@ pub use self::service::OldService;
 pub use self::task::OldTask;
 use super::loss_notes::{Loss, Notes};
 use super::protobuf::{self, FieldIssue, Message};
-use super::store::{Kind, Store, title};
+use super::swarmkit_store::{Kind, Store, title};
 
 /// The parts of a Docker swarm that Skep can use. Nothing is allocated or validated yet.
 #[derive(Clone, Default)]

@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use skep_model::*;
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, networks_of, node_name};
 use skep_orchestrator::{feature_level, labels, unmigrated_nodes};
 

@@ -1,5 +1,5 @@
 //! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that
-//! make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/reverse_sync.rs`
+//! make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/undo_writer.rs`
 //! executes the steps through the Engine API.
 //!
 //! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted
@@ -196,8 +196,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling
-    /// update would let old tasks run on the new version's data.
+    /// Adds the steps that make one Docker service match `spec`. If its tasks change, the service is stopped
+    /// first. Otherwise Docker's outdated tasks would keep running during the rolling update, on data that
+    /// the newer version has written.
     ///
     /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker
     /// cannot update those. Jobs are recreated too, because every update runs a job again.

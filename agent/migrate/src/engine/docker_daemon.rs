@@ -71,7 +71,7 @@ async fn standalone_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
 /// Stops Docker. First records the running standalone containers on disk, so that
 /// [`start_standalone_containers`] finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
-    // An earlier attempt may have stopped Docker.
+    // Docker must run to list its containers, and an earlier attempt may have stopped it.
     start_docker().await?;
     remember_data_root().await?;
     let (path, mut names) = standalone_containers().await?;

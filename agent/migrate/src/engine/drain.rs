@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_host::say;
 use skep_model::{Availability, ServiceSpec};
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 
 use super::engine_api::EngineApi;
 use super::retry::retry;

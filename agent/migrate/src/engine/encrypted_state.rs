@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use skep_common::{disk, if_found};
-use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::backup_file::{Backup, BackupKey};
 use skep_orchestrator::feature_level;
 
 const KEY_FILE: &str = "/etc/skep/migrate-undo.key";

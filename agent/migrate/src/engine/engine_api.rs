@@ -11,7 +11,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
 use skep_client::escape;
-use skep_client::json::list;
+use skep_client::json_accessors::list;
 use skep_common::http::send_request;
 use skep_host::docker_socket::engine_socket;
 use tokio::net::UnixStream;

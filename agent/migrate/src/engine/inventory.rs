@@ -1,7 +1,7 @@
 //! Reads this host's task containers, volumes and images from its Docker Engine.
 
 use serde_json::Value;
-use skep_client::json::{list, text};
+use skep_client::json_accessors::{list, text};
 use skep_docker::engine::create::label;
 use skep_host::say;
 

@@ -4,12 +4,12 @@
 //! In reading order:
 //! - `core/multi_host_steps.rs` orders the steps, and `multi_host/format.rs` describes them to the user.
 //! - `multi_host/progress_record.rs` persists the progress between two runs.
-//! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the
-//!   requests of `multi_host/protocol.rs` there.
+//! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/request_handler.rs` handles
+//!   the requests of `multi_host/protocol.rs` there.
 //! - `multi_host/migrator.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
 //! - `multi_host/baseline.rs` records the running tasks before each step, and compares them at the end.
 //! - `multi_host/step.rs` executes a step, and `multi_host/undo.rs` rolls back. Both change roles in the old
-//!   swarm through `multi_host/roles.rs`.
+//!   swarm through `multi_host/role_changes.rs`.
 
 mod baseline;
 mod connection;
@@ -17,8 +17,8 @@ mod format;
 mod migrator;
 mod progress_record;
 mod protocol;
-mod roles;
-pub mod serve;
+pub mod request_handler;
+mod role_changes;
 mod step;
 mod undo;
 
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use skep_client::json::{list, text};
+use skep_client::json_accessors::{list, text};
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::{Node, NodeId, NodeState, ServiceId, TaskState};
@@ -88,7 +88,8 @@ async fn open(
         return Migrator::connect(swarm_dir, record, reader).await;
     }
     let old = reader.read(&swarm_dir)?;
-    // Translate once to detect invalid options, because later translations ignore them.
+    // Translate the swarm now, so that an `--allow` option with an unknown service is an error. Once the
+    // migration has begun, such options are ignored.
     reader.translate(&old, None)?;
     let record = MigrationRecord {
         hosts: list_hosts(&old).await?,
@@ -210,11 +211,12 @@ pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOpt
     say!("{}", format::phase(&record));
     match record.phase {
         Phase::Done => return status_report::show().await,
-        // Skep's swarm may be gone already.
+        // During an undo, show only the phase, because Skep's swarm may be gone already.
         Phase::Undoing { .. } => return Ok(()),
         _ => {}
     }
-    // If another command is running, it keeps the port forwarding table up to date itself.
+    // Update the port forwarding table only if the lock is free. Otherwise another `skep migrate` is running,
+    // and that command keeps the table up to date.
     let lock = lock();
     let mut migrator = open(swarm_dir, reader, ssh_options).await?;
     let should_refresh = lock.is_ok() && migrator.record.phase == Phase::BetweenSteps;

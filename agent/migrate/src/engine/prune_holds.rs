@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
-use skep_client::json::{list, text};
+use skep_client::json_accessors::{list, text};
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;

@@ -14,7 +14,7 @@ use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system::interfaces;
 use skep_host::say;
 use skep_model::Node;
-use skep_model::restore::AddressOptions;
+use skep_model::recovery_requests::AddressOptions;
 use skep_orchestrator::state::node_name;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ use super::retry::retry;
 use super::status_report::{self, Counts};
 use super::swarm_reader::SwarmReader;
 use super::verify::{self, BaselineFile};
-use super::{downtime, drain, inventory, prune_holds, swarm_dir_backup};
+use super::{downtime_probe, drain, inventory, prune_holds, swarm_dir_backup};
 use crate::core::plan_output;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::Translation;
@@ -88,7 +88,7 @@ pub async fn run(
         // An earlier attempt may have stopped Docker.
         start_docker().await?;
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
-        let pause = estimate.insert(downtime::estimate_in_place(&translated.backup.state).await?);
+        let pause = estimate.insert(downtime_probe::estimate_in_place(&translated.backup.state).await?);
         say!("{}\n", pause.summary());
         prompt = format!(
             "Docker restarts. All containers of this host stop, and start again after {pause}. Continue?"

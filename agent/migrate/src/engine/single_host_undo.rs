@@ -11,7 +11,7 @@ use serde_json::Value;
 use skep_client::prompt::confirm;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 
 use super::agent_api::{agent_info, is_member, leave_skep, skep_state};
 use super::docker_daemon::{
@@ -23,7 +23,7 @@ use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::single_host::{UNDO_INCOMPLETE, resume_docker_swarm};
 use super::swarm_reader::SwarmReader;
 use super::verify::BaselineFile;
-use super::{drain, prune_holds, reverse_sync};
+use super::{drain, prune_holds, undo_writer};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::undo::{Difference, Scope, Step, compare};
 
@@ -111,8 +111,8 @@ async fn roll_back(
     changes: Option<&Changes>,
 ) -> anyhow::Result<()> {
     if saved_swarm_dir(swarm_dir).exists() {
-        // Protect the old services' images, because Docker may use them again. This is also needed if the
-        // host has left Skep's swarm without `undo`.
+        // Protect the images of the old swarm's services from pruning, because Docker may use them again. The
+        // images need this protection even if the host has already left Skep's swarm without `undo`.
         let old = reader.read_quietly(&saved_swarm_dir(swarm_dir))?;
         let images = old
             .services
@@ -183,13 +183,14 @@ impl Changes {
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
-    /// Writes the changes to Docker. `skep migrate run` left the node drained, so an old version of a service
-    /// cannot start on a newer version's data. The drain ends with the step that updates the node.
+    /// Writes the changes to Docker. Docker's node is still drained from `skep migrate run`, so Docker cannot
+    /// start an outdated version of a service on data that a newer version has written. The step that updates
+    /// the node ends the drain.
     async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;
         let compare = || difference(&self.skep, &reader.read(swarm_dir)?, true);
-        reverse_sync::write_with_retry(&socket, compare).await?;
+        undo_writer::write_with_retry(&socket, compare).await?;
         let remaining = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
         if remaining.is_empty() {
             say!("compared again: Docker has taken all changes");

@@ -7,7 +7,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::Value;
-use skep_client::json::{list, text};
+use skep_client::json_accessors::{list, text};
 use skep_host::say;
 use skep_orchestrator::unmigrated_nodes;
 

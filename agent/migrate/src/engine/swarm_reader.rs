@@ -17,8 +17,8 @@ use super::options::SourceOptions;
 use crate::core::decrypt::KeyError;
 use crate::core::firewall::{AllowRule, HostRules};
 use crate::core::inventory::HostVolumes;
-use crate::core::store::{Store, StoreError, UnconfirmedPolicy};
 use crate::core::swarmkit::OldSwarm;
+use crate::core::swarmkit_store::{Store, StoreError, UnconfirmedPolicy};
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::core::store::{File, Files};
+use crate::core::swarmkit_store::{File, Files};
 
 const KEY_FILE: &str = "certificates/swarm-node.key";
 const WAL_DIR: &str = "raft/wal-v3-encrypted";

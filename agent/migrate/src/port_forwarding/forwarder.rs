@@ -10,7 +10,7 @@ use skep_network::core::port_forwarding::host::{HostTable, MARK_MASQUERADED};
 use skep_network::core::port_forwarding::rules::{self, PortForward};
 use skep_network::core::port_forwarding::targets::{ConnectTest, TargetHealth};
 use skep_network::io::port_forwarding_file::PortForwardingFile;
-use skep_network::io::{iptables, nft, policy_routes};
+use skep_network::io::{forwarding_reply_routes, iptables, nft};
 
 use super::health_check;
 
@@ -54,7 +54,7 @@ impl PortForwarder {
     /// firewall.
     pub async fn repair(&mut self) -> anyhow::Result<()> {
         iptables::add_forwarded_rule().await?;
-        policy_routes::run_batch(&rules::routes(&self.host)).await?;
+        forwarding_reply_routes::run_batch(&rules::routes(&self.host)).await?;
         if !nft::has_forwarding_table().await? {
             self.script.clear();
             self.apply_rules().await?;
@@ -139,6 +139,6 @@ pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
 
 pub async fn remove_rules() -> anyhow::Result<()> {
     nft::apply_forwarding_table(&rules::removal_script()).await?;
-    policy_routes::run_batch(&rules::routes_removal()).await?;
+    forwarding_reply_routes::run_batch(&rules::routes_removal()).await?;
     Ok(iptables::remove_forwarded_rule().await?)
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::decrypt::KeyError;
-use crate::core::store::Kind;
+use crate::core::swarmkit_store::Kind;
 
 fn secrets(store: &Store) -> usize {
     store

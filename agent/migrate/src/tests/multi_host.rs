@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_model::*;
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::ClusterState;
 
 use super::planners::{apply, settle};

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::*;
 use crate::core::loss_notes::lines;
 use crate::core::protobuf::Message;
-use crate::core::store::Kind;
+use crate::core::swarmkit_store::Kind;
 use crate::core::translate::TranslateError;
 use crate::core::{firewall, plan_output};
 
@@ -178,7 +178,7 @@ fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> T
     let mut extra = Vec::new();
     uint64::encode(tag, &number, &mut extra);
     for object in store.objects.values_mut() {
-        if crate::core::store::title(kind, object) == title {
+        if crate::core::swarmkit_store::title(kind, object) == title {
             **object = with_extra(object, path, &extra);
         }
     }

@@ -6,7 +6,7 @@ use skep_host::core::prometheus::{CONTENT_TYPE, TextEncoder};
 use skep_model::MetricsAssignment;
 
 use super::collect::{self, Collector};
-use super::core::access::targets;
+use super::core::access_and_targets::targets;
 use super::core::{self, cadvisor};
 
 /// A response's content type and body.
@@ -65,7 +65,8 @@ impl Collector {
         let manager =
             manager.ok_or("this node is not a manager: scrape a manager for the swarm's metrics\n")?;
         let counters = &mut *self.counters.lock().await;
-        // Read the state under the lock. After an older state, the same failures would be counted again.
+        // Read the state while holding the lock on `counters`. Otherwise a concurrent scrape could update the
+        // counters with an older state after a newer one, and the same task failures would be counted twice.
         let state = manager.state().borrow().clone();
         let facts = collect::swarm(self, &manager, &state, counters);
         let mut text = TextEncoder::default();

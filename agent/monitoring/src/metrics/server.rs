@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::collect::Collector;
-use super::core::access::{forbidden_message, may_read};
+use super::core::access_and_targets::{forbidden_message, may_read};
 
 #[cfg(test)]
 mod tests;

@@ -16,12 +16,12 @@ use skep_network::gateway::core::stats::GatewayStats;
 use skep_orchestrator::health;
 use skep_orchestrator::state::ClusterState;
 
-use super::core::access::{may_read, targets};
+use super::core::access_and_targets::{may_read, targets};
 use super::core::cadvisor::{self, Container};
 use super::core::node::{self, ProcessStats, Validity};
 use super::core::node_exporter::{self, HostStats};
+use super::core::service_usage::Usage;
 use super::core::swarm::{self, TaskFailures};
-use super::core::usage::Usage;
 use crate::stats::core::{DiskStats, InterfaceStats};
 use crate::stats::io::MemoryUse;
 

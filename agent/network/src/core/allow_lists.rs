@@ -23,10 +23,10 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// Returns the data plane entries for host-mode ports that have an allow list, or for all host-mode ports
-/// while the deny list has entries. Each port gets one entry for the node's own addresses, and one for each
-/// dedicated floating IP. A dedicated address needs its own entries, because the eBPF programs use no other
-/// entries for that address.
+/// Returns the data plane entries for host-mode ports that have an allow list. While any client is banned,
+/// returns entries for all host-mode ports. Each port gets one entry for the node's own addresses, and one
+/// for each floating IP that is dedicated to a service. On a dedicated floating IP, the eBPF programs ignore
+/// the entries for the node's addresses.
 pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in assignments.tasks.values() {

@@ -45,8 +45,9 @@ const TEST_INTERVAL: Duration = Duration::from_secs(600);
 pub struct ConnectivityChecker {
     self_index: u32,
     peers: BTreeMap<u32, TestedPeer>,
-    /// The nodes that were already seen with a running network. They do not count as new when they come back.
-    /// `None` before the first [`Self::set_peers`] after a restart; that call treats all nodes as seen.
+    /// The indexes of the nodes that were already seen with a running network. Such a node does not count as
+    /// newly joined when it comes back. After an agent restart, this is `None` until the first
+    /// [`Self::set_peers`], which marks all current nodes as seen.
     known_nodes: Option<BTreeSet<u32>>,
     next_run_id: u64,
     /// Whether any path seems broken. When this becomes `true`, all paths are tested once.
@@ -320,8 +321,9 @@ impl TestedPeer {
 
     /// Adds the faults between this node and the peer to `faults`.
     ///
-    /// `is_outbound_broken` means that this node's packets fail to reach some nodes. A peer that sends no
-    /// tests is then probably one of those nodes.
+    /// `is_outbound_broken` means that this node's packets fail to reach some nodes. In that case, if no test
+    /// packets arrive from the peer, the peer probably never got this node's requests. The fault then counts
+    /// as outbound instead of inbound.
     fn faults(
         &self,
         self_index: u32,

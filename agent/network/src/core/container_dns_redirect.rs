@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 
 use skep_dns::CONTAINER_QUERY_MARK;
 
-use crate::core::dns_records::DOCKER_RESOLVER;
+use crate::core::container_dns_table::DOCKER_RESOLVER;
 
 /// The address on which Skep's DNS server listens inside each container. It avoids port 53, so that the
 /// container can run a DNS server itself. The port is above `net.ipv4.ip_local_port_range`. It is fixed, so

@@ -23,9 +23,9 @@ use skep_orchestrator::network::ingress_ipv6;
 
 use crate::core::constants::RESOLVER;
 use crate::core::driver_records::ConnectedEndpoint;
-use crate::core::floating_ips::{self, Placements};
-use crate::core::hash::hash64;
+use crate::core::floating_ip_placement::{self, Placements};
 use crate::core::links::network_mtu;
+use crate::core::name_hash::hash64;
 use crate::core::published_ports::{Port, protocol_of};
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
 use crate::core::{allow_lists, deny_list, peer_addresses, policy, router_containers};
@@ -124,7 +124,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     built.tables.mesh_encrypted = is_mesh_encrypted(inputs.assignments);
     built.tables.metrics_port = metrics_port(inputs.assignments);
     built.tables.uplinks = inputs.uplinks.to_vec();
-    built.tables.ingress = floating_ips::entries(inputs.floating_ip_interfaces);
+    built.tables.ingress = floating_ip_placement::entries(inputs.floating_ip_interfaces);
     built.tables.nodes = node_entries(inputs);
     let peers = inputs.assignments.peers.values();
     built.tables.node_addresses = peers.flat_map(|peer| peer.addresses()).collect();
@@ -382,8 +382,8 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // The IPv4 entry is needed even if the port is published on an IPv6 address, because the node's own
-    // processes connect over IPv4.
+    // The IPv6 task list is optional, but the IPv4 list above is not. Even a port that is published on an
+    // IPv6 address needs an IPv4 entry, because the node's own processes connect over IPv4.
     let tasks_v6 = published
         .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));

@@ -1,6 +1,6 @@
 //! Builds the DNS zones for clients outside the swarm. A zone has the gateway's host names, SRV records, and
-//! the services that publish ports. `dns/src/catalog/zone.rs` answers the queries. `dns_records.rs` has the
-//! names for containers.
+//! the services that publish ports. `dns/src/zone_catalog/zone.rs` answers the queries.
+//! `container_dns_table.rs` has the names for containers.
 //!
 //! A name resolves only to reachable addresses: the service's floating IP if it has one, or else the nodes
 //! that are alive.
@@ -164,8 +164,9 @@ impl ZoneInputs<'_> {
         }
     }
 
-    /// The addresses on which all published ports are reachable. Floating IPs outlive nodes, so the nodes'
-    /// own addresses are used only for an address family that has no floating IP.
+    /// The addresses on which all published ports are reachable. Floating IPs are preferred, because they
+    /// keep working when a node dies. The nodes' own addresses are used only for an address family that has
+    /// no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared_addresses(self.assignments)
             .filter(|address| has_v6 || address.is_ipv4())
@@ -211,8 +212,8 @@ pub fn shared_addresses(assignments: &Assignments) -> impl Iterator<Item = IpAdd
     shared.map(|floating_ip| floating_ip.address.ip())
 }
 
-/// Returns the service labels of a port's SRV records: the container's port number and the port's name. A
-/// TCP port that has no name and is not well known counts as HTTP.
+/// Returns the names for the `_service` part of a port's SRV records: the container's port number and the
+/// port's name. A TCP port that has no name and is not well known gets the name `http`.
 fn srv_labels(port: &PortConfig) -> Vec<String> {
     let well_known = WELL_KNOWN_PORTS
         .iter()

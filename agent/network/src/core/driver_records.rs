@@ -471,8 +471,9 @@ fn default_gateway_v6(network: &LocalNetworkRecord, endpoint: &EndpointRecord) -
 }
 
 /// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first
-/// subnet's gateway. The IPv6 default route is an explicit static route. Otherwise Docker would use the same
-/// network for the IPv4 and IPv6 default routes, although IPv6 clients may come in through another network.
+/// subnet's gateway. For IPv6, the response has a static route ([`route_placeholder`]) instead of a gateway.
+/// Given a gateway, Docker would take the IPv4 and IPv6 default routes from the same network, although IPv6
+/// clients may come in through another network.
 fn join_response(
     container_name: &str,
     network: &LocalNetworkRecord,

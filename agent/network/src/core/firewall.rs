@@ -42,12 +42,12 @@ pub struct FirewallInputs<'a> {
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
-    /// The text of additional chains, which come from `allow_lists.rs` and `source_ports.rs`.
+    /// The text of additional chains, which come from `allow_lists.rs` and `source_port_remap.rs`.
     pub extra_chains: String,
 }
 
-/// A port that is published on only one floating IP. The node's own connections to it are redirected to the
-/// address `placeholder`.
+/// A port that is published on only one floating IP. When the node itself connects to this port, the
+/// connection is redirected to the address `placeholder`, which leads into the routing mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DedicatedPort {
     pub address: Ipv4Addr,
@@ -199,8 +199,9 @@ fn is_confined() -> String {
     format!("meta mark {CONFINED_MARK:#x}")
 }
 
-/// Returns the chains that keep a confined container from reaching published ports with its node's address.
-/// The container's connections enter the mesh on this node, whichever node it dials, and are SNATed to
+/// Returns the chains for connections from confined containers (see [`is_confined`]) to published ports. Such
+/// a connection must not get the node's address as its source, because allow lists always admit nodes.
+/// Whichever node the container dials, the connection enters the mesh on this node, and is SNATed to
 /// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
 fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     let is_confined = is_confined();
@@ -221,9 +222,10 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     )
 }
 
-/// The source address with which a node's confined containers reach published ports. The address is in
-/// 198.18.0.0/15 (RFC 2544). That range is reserved but not private, so an allow list of private ranges does
-/// not admit it. Each node has its own address, because the mesh distinguishes flows by their source.
+/// The source address with which a node's confined containers (see [`is_confined`]) reach published ports.
+/// The address is in 198.18.0.0/15 (RFC 2544). That range is reserved but not private, so an allow list of
+/// private ranges does not admit it. Each node has its own address, because the mesh distinguishes flows by
+/// their source.
 fn confined_source(node_index: u32) -> Ipv4Addr {
     const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
     const COUNT: u32 = 1 << 17;
@@ -248,9 +250,9 @@ fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the hairpin NAT chains, which let the host and its containers reach the node's public address.
-/// Many routers do not send such packets back. Packets from outside must not match, because the allow lists
-/// cover only the addresses that are assigned to the host.
+/// Returns the hairpin NAT chains, which let a host behind NAT and its containers reach the host's public
+/// address. Many routers do not send such packets back to the host. The rules must not match packets from
+/// outside: those would bypass the allow lists, which cover only the addresses on the host's interfaces.
 fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     let Some(public) = inputs.public_address else {
         return String::new();

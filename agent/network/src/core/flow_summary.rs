@@ -241,8 +241,8 @@ impl<'a> NameIndex<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
-                // A packet that refuses a connection is shown as the refused connection attempt, so swap its
-                // source and destination.
+                // A packet that refuses a connection travels from the server to the client. Swap its source
+                // and destination, so that it is shown as the client's connection attempt.
                 if sample.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.

@@ -94,8 +94,9 @@ pub fn is_forwarded_rule_first(listed: &str) -> bool {
     rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
 }
 
-/// The `ip6tables` arguments of the rule that accepts bridged frames. [`is_own_rule`] deliberately does not
-/// match this rule, because it must stay as long as the chain's policy is DROP.
+/// The `ip6tables` arguments of the rule that accepts bridged frames. The rule must stay as long as the
+/// chain's policy is DROP. [`is_own_rule`] therefore does not match it, so that it is not removed with Skep's
+/// other rules.
 pub fn bridged_rule() -> Vec<String> {
     accept_rule("-m physdev --physdev-is-bridged", "skep-bridged")
 }

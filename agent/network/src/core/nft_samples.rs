@@ -20,7 +20,9 @@ use crate::core::port_forwarding::host::HostTable;
 use crate::core::port_forwarding::rules;
 use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable, Transport};
 use crate::core::published_ports::Port;
-use crate::core::{allow_lists, container_dns_redirect, container_notrack, dns_rate_limit, source_ports};
+use crate::core::{
+    allow_lists, container_dns_redirect, container_notrack, dns_rate_limit, source_port_remap,
+};
 
 /// Addresses that are reserved for documentation (RFC 5737).
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -57,7 +59,7 @@ fn port_forwarding_script() -> String {
         name: "docker0".to_string(),
         addresses: vec![NODE.into()],
     }];
-    // The second script is for a host behind NAT.
+    // The second script gets no interfaces, as on a host behind NAT, whose node address is on no interface.
     rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 
@@ -113,7 +115,8 @@ fn host_script() -> String {
         node_index: 1,
         data_path_port: 4789,
         public_address: Some(INGRESS.into()),
-        extra_chains: allow_lists::chain(&allow_list_tables()) + &source_ports::chains(&allow_list_tables()),
+        extra_chains: allow_lists::chain(&allow_list_tables())
+            + &source_port_remap::chains(&allow_list_tables()),
     })
 }
 

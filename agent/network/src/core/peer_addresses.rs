@@ -11,8 +11,8 @@ use ipnet::Ipv4Net;
 use skep_ebpf_loader::Tables;
 use skep_model::{Assignments, PeerAssignment, parse_ip};
 
-/// Further IPv4 ranges that do not count as public: the shared address space (RFC 6598), which Tailscale
-/// uses, and the benchmarking range (RFC 2544).
+/// The IPv4 ranges that are not private, but do not count as public either: the shared address space (RFC
+/// 6598), which Tailscale uses, and the benchmarking range (RFC 2544).
 const NOT_ROUTED: [Ipv4Net; 2] = [
     Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10),
     Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
@@ -43,7 +43,8 @@ pub fn address_between(from: &PeerAssignment, to: &PeerAssignment) -> Option<IpA
         return parse_ip(&to.underlay);
     };
     let same_site = from.site == to.site && to.site.as_ref().is_some_and(|site| !site.is_empty());
-    // Packets to a private address do not pass the router that translates to a public address.
+    // If `from` has only a private address, the two nodes talk directly. Packets from `to` to that private
+    // address skip the NAT router, so they arrive with the local address of `to` as their source.
     let bypasses_nat = from.local_address.is_none() && !advertises_public(from) && advertises_public(to);
     if same_site || bypasses_nat {
         Some(local.ip())
@@ -67,7 +68,8 @@ pub fn translated_address(assignments: &Assignments, local: IpAddr) -> Option<Ip
 }
 
 /// Adapts `tables` to nodes behind NAT. The data plane then sends from this node's `local` address. It also
-/// recognizes advertised addresses that are not in `tables.nodes`.
+/// recognizes each node behind NAT by its advertised address, even if `tables.nodes` has that node's local
+/// address.
 pub fn add_nat_addresses(tables: &mut Tables, assignments: &Assignments, self_index: u32, local: IpAddr) {
     if let Some(this_node) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
         this_node.underlay = local;

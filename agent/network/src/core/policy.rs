@@ -17,7 +17,7 @@ use skep_orchestrator::network::allow_list;
 use skep_orchestrator::network::policy::{ISOLATE_LABEL, isolation};
 
 use crate::core::driver_records::ConnectedEndpoint;
-use crate::core::hash::hash64;
+use crate::core::name_hash::hash64;
 use crate::core::published_ports::protocol_of;
 
 const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
@@ -38,8 +38,9 @@ fn pattern_identity(pattern: &str) -> u64 {
     hash64(&format!("dns/{pattern}"))
 }
 
-/// The identities of a workload's service and stack. An *identity* is the hash of a name, which rules
-/// refer to. A workload without a stack counts as its own stack.
+/// The identities of a workload's service and stack. An *identity* is the hash of a name; policy rules refer
+/// to services and stacks by these hashes. For a workload without a stack, both values are the service's
+/// identity.
 pub fn identities(workload: &WorkloadAssignment) -> [u64; 2] {
     let service = match workload.is_container {
         true => container_identity(&workload.name),
@@ -69,7 +70,8 @@ impl Isolation {
         })
     }
 
-    /// The identities that may resolve the workload's names on this network.
+    /// The identities (name hashes) of the services and stacks that may resolve the workload's names on this
+    /// network.
     pub fn audience(&self, workload: &WorkloadAssignment) -> BTreeSet<u64> {
         let named = ingress_rules(workload).into_iter().map(|(peer, _)| peer);
         let [_, stack] = identities(workload);
@@ -100,8 +102,9 @@ impl Endpoint<'_> {
     /// Returns the `Workload` flags that result from the container's networks and egress rules.
     fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
         let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
-        // All tasks with published ports share the ingress network. Isolate this endpoint there too, or the
-        // container could use that network to bypass its rules.
+        // If a container is on an isolated network or has egress rules, also isolate its endpoint on the
+        // ingress network. All tasks with published ports share that network, so the container could
+        // otherwise use it to bypass its rules.
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
             Some(owner) if owner.audit => Workload::ISOLATED_AUDIT,
             Some(_) => Workload::ISOLATED,
@@ -130,8 +133,9 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .filter_map(|network| Some((&network.network_id, Isolation::of(network)?)))
         .collect();
     let endpoints = endpoints(assignments, locals, &isolated);
-    // An endpoint with an unknown owner may still have rules in the data plane. To evaluate them, the data
-    // plane needs the workloads of the network's other endpoints.
+    // The data plane needs to know the workloads of a network only if policy applies to one of the network's
+    // endpoints. An endpoint with an unknown owner counts too, because its earlier rules may still be in the
+    // data plane.
     let needs_workloads = |endpoint: &&Endpoint<'_>| {
         let has_rules =
             |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
@@ -171,7 +175,8 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         }
         policy.workloads.extend(keys.map(|key| (key, workload)));
     }
-    // A container can outlive the assignment of its network.
+    // A container can still run after its network has left the assignments. Mark its addresses as having an
+    // unknown owner.
     for local in locals
         .values()
         .filter(|local| !assignments.networks.contains_key(&local.network_id))
@@ -277,8 +282,8 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     }
 }
 
-/// The identities that may connect, with their ports. The managers refuse an invalid label. If an invalid
-/// label arrives anyway, no client is allowed.
+/// Returns the identities (name hashes) that may connect to the workload, each with the allowed ports. The
+/// managers refuse an invalid label. If an invalid label arrives anyway, no client is allowed.
 fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
     let label = owner.ingress.as_deref();
     let rules = label.and_then(|text| policy_rules::parse_ingress(text).ok());
@@ -316,8 +321,8 @@ fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
     })
 }
 
-/// Lets a task with egress rules reply on its host-mode ports. A single range from the lowest to the highest
-/// port is safe, because the firewall also checks each reply.
+/// Lets a task with egress rules reply on its host-mode ports. The rule is one range from the lowest to the
+/// highest port. The ports in between open no hole, because the firewall checks that each packet is a reply.
 fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
     let ports = task
         .ports

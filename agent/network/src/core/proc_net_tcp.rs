@@ -66,8 +66,8 @@ impl SocketEntry {
     }
 }
 
-/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only
-/// addresses are printed as 32-bit words in host byte order.
+/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. An address is
+/// printed as 32-bit words in host byte order; the other fields are plain numbers.
 fn parse_line(text: &str) -> Option<SocketEntry> {
     let mut fields = text.split_ascii_whitespace().skip(1);
     let (address, port) = fields.next()?.split_once(':')?;

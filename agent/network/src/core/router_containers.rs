@@ -1,8 +1,8 @@
 //! Lists the containers that act as routers for outside networks (label `skep.network.sources`).
 //!
-//! Such a network must not overlap the swarm's addresses, or the router could spoof them. The managers check
-//! this when the label is set, but a subnet or a node that is added later may cause an overlap. This module
-//! then leaves the network out.
+//! An outside network must not overlap the swarm's addresses, or its router could spoof those addresses. The
+//! managers check this when the label is set, but a subnet or a node that is added later may cause an
+//! overlap. This module then leaves the outside network out.
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};

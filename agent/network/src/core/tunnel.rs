@@ -207,8 +207,8 @@ impl Keys {
         is_finished
     }
 
-    /// Drops all key pairs except the newest. Call this only while no device exists, because a device may
-    /// still use an older pair.
+    /// Drops all key pairs except the newest. Call this only while no WireGuard device exists, because a
+    /// device may still use an older pair.
     pub fn retain_newest(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;

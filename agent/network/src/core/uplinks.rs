@@ -22,8 +22,9 @@ pub fn uplinks(
     ingress: &BTreeSet<u32>,
     foreign_bridges: &BTreeSet<String>,
 ) -> Vec<UplinkEntry> {
-    // IPv6 default routes count only on hosts without an IPv4 default route, because a VPN interface often
-    // has only an IPv6 default route.
+    // An interface with a default route is a primary uplink. IPv6 default routes count only if the host has
+    // no IPv4 default route. Otherwise a VPN interface, which often has only an IPv6 default route, would
+    // become primary.
     let default_routes = match snapshot.default_routes.is_empty() {
         true => &snapshot.default_routes_v6,
         false => &snapshot.default_routes,

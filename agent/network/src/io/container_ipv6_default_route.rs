@@ -23,8 +23,9 @@ use crate::io::{container_sockets, namespace};
 
 type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>;
 
-/// The base metric of the default routes. Each endpoint adds its interface index. The base is above the
-/// kernel's default of 1024, so that a default route that the task adds itself takes precedence.
+/// The base metric of the default routes. A route's metric is this base plus the endpoint's interface index.
+/// The base is above the kernel's default of 1024, so that a default route that the task adds itself takes
+/// precedence.
 const BASE_METRIC: u32 = 1 << 20;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);

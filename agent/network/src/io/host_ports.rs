@@ -1,6 +1,6 @@
 //! Binds the ports that containers on overlays publish on this node, so that a port has only one owner. The
 //! firewall forwards IPv4 clients before they reach these sockets. IPv6 clients are served by
-//! `port_proxy.rs`.
+//! `ipv6_port_proxy.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -18,9 +18,9 @@ use crate::core::driver_records::EndpointRecord;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
 use crate::core::published_ports::{Port, protocol_name};
+use crate::io::host_dns_settings::STUB_RESOLVER;
+use crate::io::ipv6_port_proxy::Proxy;
 use crate::io::port_owner::PortOwners;
-use crate::io::port_proxy::Proxy;
-use crate::io::resolv_conf::STUB_RESOLVER;
 
 const BACKLOG: i32 = 1024;
 /// The interval between attempts to bind a port that was just released. Such a port stays bound until its
@@ -237,8 +237,8 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Formats a bind error in Docker's wording. "address already in use" must be lower case, because the task
-/// reconciler treats "Address already in use" as an IP address conflict, and would retry silently.
+/// Formats a bind error in Docker's wording. The text "address already in use" must start in lower case. With
+/// a capital A, the task reconciler would take it for an IP address conflict, and retry silently.
 fn describe_bind_error(record: &PortRecord, error: &io::Error, owners: &mut PortOwners) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);

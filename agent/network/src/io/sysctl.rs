@@ -73,8 +73,8 @@ pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
-/// Changes the interface's reverse-path filter from strict to loose. This is needed if replies to its packets
-/// leave through another interface.
+/// Changes the interface's reverse-path filter from strict to loose. This is needed if packets arrive on this
+/// interface, but their replies leave through another one.
 ///
 /// # Errors
 /// When the setting cannot be read or written.

@@ -23,19 +23,19 @@ use crate::core::datapath_tables::{self, Inputs};
 use crate::core::deny_list::{DenyRules, DenyTable};
 use crate::core::driver_records::{Bridges, ConnectedEndpoint};
 use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
-use crate::core::floating_ips::{Placements, placements};
+use crate::core::floating_ip_placement::{Placements, placements};
 use crate::core::links::{Snapshot, are_node_links_intact, overlay_mtu};
 use crate::core::probe_keys::probe_keys;
 use crate::core::problems::{self, Problem, Problems};
 use crate::core::published_ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::uplinks::{other_addresses, primary_addresses, reported_addresses, source_address, uplinks};
-use crate::core::{allow_lists, dns_records, peer_addresses, port_forwarding, source_ports};
+use crate::core::{allow_lists, container_dns_table, peer_addresses, port_forwarding, source_port_remap};
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::io::raw_socket;
 use crate::gateway::core::config::{GatewayInput, build_config};
 use crate::io::links::NodeLinks;
 use crate::io::port_forwarding_file::PortForwardingFile;
-use crate::io::{nft, resolv_conf, sysctl};
+use crate::io::{host_dns_settings, nft, sysctl};
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError};
 
 impl NetworkReconciler {
@@ -134,8 +134,9 @@ impl NetworkReconciler {
         publish(&self.deny_list.table, Some(DenyTable::new(&bans, &built.tables)));
         problems.extend(self.deny_list.problem.borrow().clone());
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
-        // When a dead node returns, the load balancer chooses its tasks again. Flows that went to other tasks
-        // meanwhile must then be announced.
+        // When a dead node returns, the load balancer chooses its tasks again. Open flows that went to other
+        // tasks meanwhile would be misrouted, so `flow_announcer.rs` must tell the other nodes where they
+        // are.
         let liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != alive;
         self.routes
             .send_if_modified(|_| report.rows_changed || liveness_changed);
@@ -152,7 +153,7 @@ impl NetworkReconciler {
 
         // Update DNS, the gateway, the probes and the firewall.
         let visible = datapath_tables::effective_assignments(&inputs);
-        let dns = Arc::new(dns_records::table(&visible, &namespaces(&locals)));
+        let dns = Arc::new(container_dns_table::table(&visible, &namespaces(&locals)));
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);
         problems.extend(self.resolvers.problems());
@@ -180,7 +181,7 @@ impl NetworkReconciler {
             node_index: self_index,
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(assignments, data_path_address),
-            extra_chains: allow_lists::chain(&built.tables) + &source_ports::chains(&built.tables),
+            extra_chains: allow_lists::chain(&built.tables) + &source_port_remap::chains(&built.tables),
         });
         self.sync_firewall(firewall, &locals, problems).await?;
         attached
@@ -224,7 +225,7 @@ impl NetworkReconciler {
 
     /// Reads the node's name servers again, because DHCP or a VPN may change them.
     fn read_name_servers(&self, problems: &mut Problems) {
-        match resolv_conf::upstreams() {
+        match host_dns_settings::upstreams() {
             Ok(servers) => {
                 publish(&self.sinks.name_servers, servers);
             }

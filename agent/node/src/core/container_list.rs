@@ -7,7 +7,8 @@
 
 use skep_docker::core::container::{Container, Phase};
 
-/// Whether the list entry differs from the cached state, so that the container must be inspected.
+/// Whether the container must be inspected, because `row`, its entry in the Engine's container list, differs
+/// from the cached state.
 pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
     match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,

@@ -14,7 +14,8 @@ pub struct Nic {
     pub name: String,
     /// The hardware address. Empty if the NIC has none, as with a VPN.
     pub mac: Vec<u8>,
-    /// The NIC's other addresses at that time. None of them counts as a replacement for a lost address.
+    /// The addresses that the NIC also had when it was recorded. They are not new, so none of them can
+    /// replace a lost address.
     pub other_addresses: Vec<IpAddr>,
 }
 
@@ -75,9 +76,9 @@ pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snaps
 
 /// Returns the NICs to record for this node's addresses, and whether any address has been replaced.
 ///
-/// Some hosts have both the old and the new address for a while. If the new address were added to
-/// [`Nic::other_addresses`] then, it could not become the replacement. That list is therefore not updated for
-/// the addresses in `settled`.
+/// `settled` holds the addresses that were already checked since the agent started. The recorded
+/// [`Nic::other_addresses`] of their NICs stay unchanged. The reason is that some hosts have both the old and
+/// the new address for a while. A new address that got into that list could never replace the old one.
 pub fn update_nics(
     addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

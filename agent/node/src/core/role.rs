@@ -22,7 +22,8 @@ pub struct RoleState {
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
     /// again.
     pub stored_raft_id: Option<u64>,
-    /// The last attempt to start the manager failed, so another step may be needed first.
+    /// The last attempt to start the manager failed. Other steps, such as renewing the certificate, then come
+    /// before the next attempt.
     pub has_start_failed: bool,
     /// The manager stopped because disk writes failed, and the disk now has space again.
     pub needs_restart: bool,

@@ -11,8 +11,8 @@ use std::time::Duration;
 use skep_host::error_format::chain;
 use skep_network::io::links::Links;
 
-use super::interfaces::{addresses, record_interfaces};
-use super::{Daemon, State, restart};
+use super::stored_addresses::{addresses, record_interfaces};
+use super::{Daemon, State, resume_after_restart};
 
 /// Debounces netlink notifications, which come in bursts. Also the min time that an address must be missing
 /// before the node switches to a new one.
@@ -70,7 +70,7 @@ impl Daemon {
     async fn restart_at_new_address(&self) {
         let mut slot = self.lock_member().await;
         let Some(member) = slot.take() else { return };
-        let unlock_key = match restart::unlock_key_of(&member) {
+        let unlock_key = match resume_after_restart::unlock_key_of(&member) {
             Ok(key) => key,
             Err(failure) => {
                 *slot = Some(member);
@@ -78,6 +78,6 @@ impl Daemon {
             }
         };
         self.suspend(member).await;
-        restart::resume_membership(self, unlock_key, &mut slot).await;
+        resume_after_restart::resume_membership(self, unlock_key, &mut slot).await;
     }
 }

@@ -19,7 +19,7 @@ use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
-use skep_model::restore::{ReconnectRequest, RestoreRequest};
+use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, AttachmentId, Flow, NetworkId, NodeUsageStats};
 use skep_monitoring::stats::measure;
 use skep_network::core::host_ports::PortRecord;
@@ -32,7 +32,10 @@ use skep_volume::local::inventory;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
-use super::{Daemon, State, attach, errors, forward_to_task, managers, restart, status_endpoints, warnings};
+use super::{
+    Daemon, State, errors, forward_to_task, managers, network_attach, resume_after_restart, status_endpoints,
+    warnings,
+};
 use crate::state::MemberChannels;
 
 #[async_trait]
@@ -81,8 +84,8 @@ impl NodeDaemon for Daemon {
                 candidate.ok().map(|candidate| candidate.clone())
             };
             tokio::select! {
-                // Outside a swarm, the manager channel is closed and `other` yields `None`, so only a state
-                // change ends the wait.
+                // While the node is in no swarm, `managers` is closed and `other` yields `None`, which
+                // disables this branch. Only a change of the membership state then ends the wait.
                 Some(manager) = other => return manager,
                 Ok(()) = state.changed() => {}
                 else => std::future::pending().await,
@@ -113,7 +116,7 @@ impl NodeDaemon for Daemon {
     }
 
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
-        restart::unlock(self, key).await
+        resume_after_restart::unlock(self, key).await
     }
 
     async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError> {
@@ -166,7 +169,7 @@ impl NodeDaemon for Daemon {
         links: BTreeMap<String, String>,
         requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
-        attach::attach(&self.member_channels()?, network, names, links, requested).await
+        network_attach::attach(&self.member_channels()?, network, names, links, requested).await
     }
 
     async fn confirm_attachment(
@@ -174,11 +177,11 @@ impl NodeDaemon for Daemon {
         attachment_id: &AttachmentId,
         container_id: &str,
     ) -> Result<(), ApiError> {
-        attach::confirm_attachment(&self.member_channels()?, attachment_id, container_id).await
+        network_attach::confirm_attachment(&self.member_channels()?, attachment_id, container_id).await
     }
 
     async fn detach(&self, attachment_id: &AttachmentId) -> Result<(), ApiError> {
-        attach::detach(&self.member_channels()?, attachment_id).await
+        network_attach::detach(&self.member_channels()?, attachment_id).await
     }
 
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {

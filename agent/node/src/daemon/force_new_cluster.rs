@@ -7,12 +7,12 @@ use skep_common::blocking::in_place;
 use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_manager::{UnlockKey, state_dir};
-use skep_model::restore::AddressOptions;
+use skep_model::recovery_requests::AddressOptions;
 use skep_orchestrator::authorization;
 
 use super::errors::{error, not_in_a_swarm};
-use super::reconnect::{AddressBackup, update_cached_address};
-use super::{Daemon, MemberGuard, restart};
+use super::swarm_reconnect::{AddressBackup, update_cached_address};
+use super::{Daemon, MemberGuard, resume_after_restart};
 use crate::member::StartParams;
 use crate::state::MemberChannels;
 
@@ -37,7 +37,7 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let unlock_key = restart::unlock_key_of(member)?;
+        let unlock_key = resume_after_restart::unlock_key_of(member)?;
         let options = AddressOptions {
             listen: request.listen_addr,
             advertise: request.advertise_addr,
@@ -55,7 +55,7 @@ impl Daemon {
             }
             Err(failure) => {
                 backup.restore(&self.context.state_dir);
-                restart::resume_membership(self, unlock_key, &mut slot).await;
+                resume_after_restart::resume_membership(self, unlock_key, &mut slot).await;
                 Err(failure)
             }
         }
@@ -89,9 +89,11 @@ impl Daemon {
         let stored = in_place(|| state_dir::load(state_dir, unlock_key.as_ref())).map_err(failed)?;
         let (member_info, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = authorization::roster(&running.manager.state().borrow());
-        let mut start = restart::start_params(member_info, identity, Some(running), unlock_key, desired);
-        // Take the list of managers from the Raft state. The cached assignments may come from a swarm that
-        // continued without this manager, and the node would then distrust its own manager.
+        let mut start =
+            resume_after_restart::start_params(member_info, identity, Some(running), unlock_key, desired);
+        // Take the list of managers from the Raft state, not from the cached assignments. If the swarm
+        // continued without this manager, the cached list may omit it, and the node would distrust its own
+        // manager.
         start.managers.roster = roster;
         // The address is set explicitly, because the assignment cache may have been lost.
         start.data_path_address = addresses.data_path.to_string();

@@ -136,7 +136,7 @@ impl Daemon {
             if let Err(failure) = &outcome {
                 tracing::warn!(error = %chain(failure), "join");
             }
-            // The receiver is gone after the timeout.
+            // The send fails if the request has already returned after `JOIN_RESPONSE_TIMEOUT`.
             drop(result_tx.send(outcome));
         });
         match tokio::time::timeout(JOIN_RESPONSE_TIMEOUT, result_rx).await {

@@ -10,7 +10,7 @@ use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
 use skep_docker::engine::create::label;
 use skep_host::error_format::chain;
-use skep_host::io::memory;
+use skep_host::io::process_memory;
 use skep_manager::state_dir;
 use tokio::task::JoinSet;
 
@@ -68,10 +68,11 @@ impl Daemon {
         let mut errors = self.clear_task_files();
         errors.extend(quiesced.stop(true).await);
         let left = self.finish_leave(errors, removed);
-        memory::trim();
+        process_memory::trim();
         let Err(advice) = notified else { return left };
         tracing::warn!("{advice}");
-        // The advice is returned as an error, because the docker command prints only errors.
+        // The managers were not notified, and `advice` tells the user what to do. Return it as an error,
+        // because the docker command prints only errors.
         Err(match left {
             Ok(()) => error(500, advice),
             Err(failure) => error(500, format!("{failure}. Also, {advice}")),
@@ -122,8 +123,9 @@ impl Daemon {
 
 /// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
 fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
-    // A manager that has not started yet still has its Raft data. The flag is read first, because it is
-    // cleared only after the manager is published.
+    // A manager that is still starting has Raft data too, so it also gets the warning. Read `is_starting`
+    // before `manager()`: the flag is cleared only after the manager is published, so this order cannot miss
+    // both.
     let is_starting = channels.role_status.borrow().is_starting;
     let manager = channels.manager();
     if manager.is_none() && !is_starting {

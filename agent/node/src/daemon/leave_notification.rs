@@ -75,7 +75,8 @@ where
     let attempts = async {
         loop {
             match leave(left()).await {
-                // This node is a copy of another node's disk. The managers must keep the original.
+                // This node was cloned from another node's disk, and has that node's id. The managers must
+                // keep the original node, so there is nothing to remove.
                 Err(ClientError::Refused(refused)) if refused.code == Code::AlreadyExists as i32 => {
                     return Ok(());
                 }

@@ -10,7 +10,7 @@ use skep_common::checksummed_file;
 use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::{AgentReport, MemberInfo};
-use skep_host::core::nat::local_address;
+use skep_host::core::nat_addresses::local_address;
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system;
 use skep_manager::ControlError;

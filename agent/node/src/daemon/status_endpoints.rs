@@ -17,8 +17,8 @@ use skep_common::blocking::in_place;
 use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::core::{engine, report};
-use skep_doctor::io::backup;
 use skep_doctor::io::engine::unit_status;
+use skep_doctor::io::nightly_backup;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_failover::io::clock::monotonic;
 use skep_host::error_format::chain;
@@ -180,7 +180,7 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
 /// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and
 /// returns the swarm's overview.
 async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
-    found.extend(backup::check().await);
+    found.extend(nightly_backup::check().await);
     let channels = daemon.channels()?;
     let name = hostname(&channels).unwrap_or_else(|| channels.node_id.to_string());
     let disk = disk_is_full(

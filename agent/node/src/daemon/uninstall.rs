@@ -21,7 +21,7 @@ use skep_network::io::port_forwarding_file::PortForwardingFile;
 use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 
 use super::leave::{remove_containers, wipe};
-use super::restart::start_params;
+use super::resume_after_restart::start_params;
 use crate::io::assignment_cache::AssignmentCache;
 use crate::state::MemberChannels;
 
@@ -135,7 +135,8 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Returns the label filter that selects the swarm's containers. Docker's own Swarm mode may be running tasks
-/// on this host by now, and only the node id distinguishes them. Returns `None` if it is needed but lost.
+/// on this host by now, and only the node id tells Skep's tasks from those. Returns `None` if Swarm mode is
+/// active and this node's id is lost.
 fn container_filter(state_dir: &Path, is_swarm_mode_active: bool) -> Option<String> {
     let cached = || Some(AssignmentCache::new(state_dir).load_any()?.node_id);
     match Identity::stored_node_id(state_dir).ok().flatten().or_else(cached) {

@@ -26,7 +26,7 @@ const MAX_INLINE_SHARD_BYTES: usize = 128 << 10;
 
 /// The stored form of the assignment cache (`assignments.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "skep_model::wire")]
+#[prost(prost_path = "skep_model::prost_shim")]
 struct Record {
     #[prost(uint32, tag = "1")]
     format: u32,
@@ -37,7 +37,7 @@ struct Record {
     #[prost(message, required, tag = "4")]
     assignments: Assignments,
     /// Whether `assignments.deny_list` has only the shards that differ from `deny-list.pb`. If so, an empty
-    /// shard marks a removed shard.
+    /// shard means that the file's version of that shard has been removed from the list.
     #[prost(bool, tag = "5")]
     has_deny_file: bool,
 }

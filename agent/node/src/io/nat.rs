@@ -9,7 +9,7 @@ use std::path::Path;
 use skep_common::checksummed_file::{self, Content};
 use skep_common::disk;
 use skep_host::core::address::DEFAULT_PORT;
-use skep_host::core::nat::Nat;
+use skep_host::core::nat_addresses::Nat;
 use skep_host::core::node_addresses::{NodeAddresses, is_local_address};
 use skep_host::error_format::chain;
 use skep_host::io::system::{self, SystemError};
@@ -32,8 +32,8 @@ pub fn detect(addresses: &NodeAddresses) -> Result<Option<Nat>, SystemError> {
     } else {
         system::source_address_for(SocketAddr::new(public, DEFAULT_PORT))?
     };
-    // An address on the loopback interface also reaches this point, because `system::interfaces` omits that
-    // interface. `local` then equals `public`, so there is no NAT.
+    // If `public` is on the loopback interface, the check for a local address above misses it, because
+    // `system::interfaces` omits that interface. `local` then equals `public`, so there is no NAT.
     Ok((local != public).then_some(Nat {
         public,
         local,

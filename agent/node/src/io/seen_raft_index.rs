@@ -37,7 +37,7 @@ impl SeenIndexFile {
     }
 
     /// Reads the stored Raft index. Returns `None` if the file is missing or unreadable. That is harmless,
-    /// because managers query several nodes.
+    /// because a manager asks several nodes for their index to detect a rollback of its disk.
     pub fn load(&self) -> Option<CommitProof> {
         let bytes = disk::read(&self.path).ok()?;
         CommitProof::decode(bytes.as_slice()).ok()

@@ -1,6 +1,6 @@
 //! Releases the overlay addresses of standalone containers that no longer exist. Sets how often containers
-//! are checked, and how long an address is reserved before its container is created. `daemon/attach.rs`
-//! requests the addresses.
+//! are checked, and how long an address is reserved before its container is created.
+//! `daemon/network_attach.rs` requests the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

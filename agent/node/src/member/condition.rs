@@ -24,7 +24,8 @@ pub async fn run(
 ) {
     loop {
         let mut changes = Changes::default();
-        // The manager's warning (`notice`) has no channel, so it is reread whenever anything else changes.
+        // `Manager::notice` has no channel that signals a change. So also wake up when the condition or the
+        // Engine's description changes, and read the notice again then.
         changes.read(reporter.subscribe());
         changes.read(description.clone());
         let manager = changes.read(manager.clone());

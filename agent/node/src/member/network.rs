@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_common::watch_channel::publish;
-use skep_host::core::nat::{Nat, local_address};
+use skep_host::core::nat_addresses::{Nat, local_address};
 use skep_host::error_format::chain;
 use skep_manager::Identity;
 use skep_model::desired_state::{DesiredState, Statuses};

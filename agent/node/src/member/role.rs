@@ -16,8 +16,8 @@ use skep_manager::{
 };
 use skep_model::Managers;
 use skep_model::desired_state::DesiredState;
-use skep_orchestrator::root_ca;
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::trusted_roots;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -201,7 +201,7 @@ impl Setup {
         let identity = self.channels.identity.borrow().clone();
         RoleState {
             cert_raft_id: identity.raft_id,
-            trust_digest: root_ca::digest(&identity.root_pem),
+            trust_digest: trusted_roots::digest(&identity.root_pem),
             is_renewal_due,
             raft_id: running.as_ref().map(|r| r.raft_id),
             is_raft_member: running.as_ref().is_some_and(RunningManager::is_member),
@@ -254,7 +254,8 @@ impl Setup {
         if !is_better {
             return Err(RoleError::Expired);
         }
-        // The certificate is stored only after this check, so a crash leaves the old one.
+        // Verify the new certificate before the caller stores it. A crash before then leaves the old
+        // certificate on disk.
         self.channels
             .client
             .verify_identity(&renewed)
@@ -279,7 +280,7 @@ impl Setup {
         let assigned = self.channels.desired.borrow().assignments.swarm.clone();
         let is_stale = assigned.is_some_and(|assigned| {
             let has_other_role = assigned.raft_id != renewed.raft_id;
-            has_other_role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
+            has_other_role || assigned.trust_digest != trusted_roots::digest(&renewed.root_pem)
         });
         self.channels.identity.send_replace(renewed);
         self.save().await?;

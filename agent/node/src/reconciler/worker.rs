@@ -22,7 +22,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::call_limiter::CallLimiter;
 use super::channels::Channels;
 use crate::core::plan::Action;
-use crate::images::ImageFetcher;
+use crate::image_fetcher::ImageFetcher;
 
 mod connect_networks;
 mod create_container;

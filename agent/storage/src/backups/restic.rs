@@ -27,10 +27,10 @@ use serde_json::json;
 use self::backend::{Backend, storage_path};
 use self::file_reader::Files;
 use self::metadata::{node_kind, to_attributes};
-use super::record::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
+use super::backup_metadata::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
 use super::restore_writer::Sink;
 use super::retention::expired;
-use super::source;
+use super::source_files;
 use super::storage::Storage;
 use crate::error::Error;
 
@@ -136,7 +136,7 @@ impl Repository {
     /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the
     /// node and the swarm.
     pub fn save(self, metadata: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
-        let source_files = source::list(dirs)?;
+        let source_files = source_files::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
         let backend = self.backend;
         backend.unread.store(
@@ -226,14 +226,16 @@ impl Repository {
     }
 
     /// Returns the damaged packs: those that the index lists, but that are missing or have the wrong size. If
-    /// there are any, later listings show the library only the intact, indexed packs.
+    /// there are any, the backend from now on lists only intact, indexed packs to `rustic_core`.
     ///
-    /// The library's checked index omits packs that are not in the listing, so the next backup stores their
-    /// data again. Two kinds of packs must be hidden. Truncated packs would make the index check fail. Packs
-    /// without an index entry would be added to the index, although prune would delete them.
+    /// The library's checked index omits every pack that is not listed, so the next backup stores that pack's
+    /// data again. Truncated packs are hidden because they would make the index check fail. Packs without an
+    /// index entry are hidden because the check would add them to the index, although a prune would delete
+    /// them.
     fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
         let backend = &self.backend;
-        // The index is read first, because a concurrent backup writes its packs before its index.
+        // Read the index before listing the packs. A concurrent backup writes its packs before its index, so
+        // in this order none of its packs can appear to be missing.
         let mut indexed = HashSet::new();
         for file in backend.check(self.inner.stream_files::<IndexFile>())? {
             let (_, index) = backend.check(file)?;

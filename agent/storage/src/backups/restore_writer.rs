@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::fs::{self, AtFlags, OFlags};
 use rustix::io::Errno;
 
-use super::record::Activity;
+use super::backup_metadata::Activity;
 use crate::core::entry::Kind;
 use crate::core::path;
 use crate::core::wire::Attributes;

@@ -15,8 +15,8 @@ pub trait Storage: Send + Sync + 'static {
     fn location(&self) -> String;
     /// Lists the base name and size of each file at any depth below `dir`.
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String>;
-    /// Whether there is any file below `dir`. Unlike [`Storage::list`], it accepts a location that the first
-    /// write will create.
+    /// Whether there is any file below `dir`. Unlike [`Storage::list`], this does not fail if the
+    /// repository's directory does not exist yet.
     fn has_files(&self, dir: &str) -> Result<bool, String> {
         Ok(!self.list(dir)?.is_empty())
     }

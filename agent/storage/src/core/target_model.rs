@@ -27,7 +27,8 @@ pub struct File {
     /// The source file whose writes the kernel traces, if any. The target's copy then differs from the source
     /// file only in the parts that the trace reports as written.
     pub tracked: Option<Inode>,
-    /// When passes began to read only the traced parts of the file, by the clock `io::tracer::now`.
+    /// The time since which passes have read only the parts of the file that the kernel's write trace
+    /// reports, instead of the entire file. The clock is `io::tracer::now`.
     pub partly_read_since: Option<Duration>,
     /// The last values sent to the target: the hash of the attributes, and the access time. A write to the
     /// contents resets this field, because the write also updates the target's timestamps and can clear

@@ -60,9 +60,9 @@ pub fn sync_tree<'a>(replica: &mut Replica, tree: &'a Tree) -> TreeDiff<'a> {
 
 type Names = BTreeMap<Vec<u8>, usize>;
 
-/// Matches each file of the replica to a source file. Prefers the source file that it was copied from, and
-/// falls back to the source file with the same path. Directories cannot be hard-linked, so they match by path
-/// only.
+/// Matches each file on the target, as the replica models it, to a source file. Prefers the source file that
+/// the target's file was copied from, and falls back to the source file with the same path. Directories
+/// cannot be hard-linked, so they match by path only.
 fn match_files(replica: &Replica, names: &Names, sources: &[(&[u8], &Entry)]) -> Vec<Option<usize>> {
     let movable = replica
         .files

@@ -98,9 +98,9 @@ pub fn parse(line: &str) -> Event {
             return Some((after(" ino=")?, Change::Dirty(after(" index=")?)));
         }
         let change = if line.starts_with("iomap_iter:") && line.contains(" flags WRITE|DIRECT") {
-            // The first event of a write at offset 0 has the length 0 (`iomap_length` in
-            // include/linux/iomap.h). The end event gives the true length. Kernels without end events report
-            // each chunk of the write.
+            // For a write at offset 0, the kernel's first event has the length 0 (`iomap_length` in
+            // include/linux/iomap.h). The true length comes later: in the write's end event, or, on kernels
+            // without end events, in one further event for each chunk of the write.
             let start = after(" pos ")?;
             let length = after(" length ")?;
             Change::Began(start..start.checked_add(length)?.max(1))
@@ -108,7 +108,8 @@ pub fn parse(line: &str) -> Event {
             // The event's offset is the end of the transferred range. A negative result is an error.
             match (after(" offset ")?, after(" error "), after(" ret ")) {
                 (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
-                // The program retries after EAGAIN, and the write stays unfinished until then.
+                // The error is EAGAIN, so the program will retry the write. The empty range leaves the write
+                // marked as unfinished until then.
                 _ if line.contains(" error -11 ") => Change::Ended(0..0),
                 _ => Change::Bypass,
             }
@@ -122,7 +123,8 @@ pub fn parse(line: &str) -> Event {
 
 /// The traced writes to one file. Times are relative to an arbitrary fixed instant.
 pub struct WriteLog {
-    /// The reported blocks of each span (see [`BlockBitmap`]), and when the last of them was reported.
+    /// For each span (group of 64 blocks): a bitmap of the blocks that the kernel has reported as written,
+    /// and the time of the latest report.
     spans: BTreeMap<u64, (u64, Duration)>,
     /// The direct writes without a reported end. Maps each write's end offset to its start offset and start
     /// time.
@@ -193,8 +195,8 @@ impl WriteLog {
         self.unknown_until.is_none().then_some(marks)
     }
 
-    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that
-    /// [`WriteLog::dirty_blocks`] returned.
+    /// Forgets the recorded writes, except those that may still be in progress. The caller must then sync all
+    /// dirty pages, and read the blocks that [`WriteLog::dirty_blocks`] returned before this call.
     pub fn reset(&mut self, now: Duration) {
         self.spans
             .retain(|_, (_, reported)| now < *reported + SYNC_RACE_WINDOW);

@@ -156,8 +156,8 @@ impl Drop for Watch {
     fn drop(&mut self) {
         let mut tracer = self.tracer.lock();
         tracer.watches.remove(&self.id);
-        // Ignore the error. The old filter only lets some unneeded events through, and the next update of a
-        // watch reports the error.
+        // Ignore a failure to update the kernel's filter. The old filter only lets some unneeded events
+        // through, and the next update of a watch reports the error.
         drop(tracer.set_filter());
     }
 }

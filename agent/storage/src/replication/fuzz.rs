@@ -13,7 +13,7 @@ use super::standby::handle_message;
 use super::store::{Store, repair};
 use crate::core::blocks::SPAN_SIZE;
 use crate::core::entry::Kind;
-use crate::core::index::Index;
+use crate::core::standby_index::Index;
 use crate::core::wire::{self, Attributes, Body, Commit, Extent, Write, Xattr};
 use crate::error::Error;
 use crate::io::root_dir::RootDir;

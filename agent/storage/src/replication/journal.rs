@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::layout::{content_path, file_error};
 use crate::core::blocks::SPAN_SIZE;
-use crate::core::index::Id;
+use crate::core::standby_index::Id;
 use crate::core::wire::{self, Body, Extent, Write};
 use crate::error::Error;
 use crate::io::content::data_ranges;
@@ -99,7 +99,8 @@ pub fn replay(
     Ok(())
 }
 
-/// Only a truncated journal counts as damaged. An I/O error may be transient, and a damaged copy is reset.
+/// Reads from a journal, and reports damage only if the journal is truncated. Other I/O errors may be
+/// transient. They must not count as damage, because a damaged standby copy is reset.
 fn read_exact(reader: &mut impl Read, buffer: &mut [u8], path: &Path) -> Result<(), Error> {
     reader.read_exact(buffer).map_err(|error| match error.kind() {
         ErrorKind::UnexpectedEof => damaged(path),

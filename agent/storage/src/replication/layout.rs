@@ -3,7 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `head` | the number N of the newest state. Replacing this file atomically commits a new state |
-//! | `index-N` | the names and attributes of state N (`core/index.rs`) |
+//! | `index-N` | the names and attributes of state N (`core/standby_index.rs`) |
 //! | `files/ID` | the contents of a file, also of a removed file that an earlier state has |
 //! | `redo-N` | the writes that lead to state N, until they are in `files/` |
 //! | `past-K`, `undo-K` | the names and the writes that lead from state K + 1 back to state K |
@@ -15,7 +15,7 @@ use prost::Message;
 use rustix::io::Errno;
 use skep_common::{disk, if_found, remove_tree};
 
-use crate::core::index::{Id, Index, IndexDiff};
+use crate::core::standby_index::{Id, Index, IndexDiff};
 use crate::error::Error;
 
 /// The times of a standby copy's recovery points, in nanoseconds since 1970 by the source's clock.
@@ -85,7 +85,7 @@ pub struct HistoryEntry {
     /// The files that the undo journal changes.
     #[prost(uint64, repeated, tag = "4")]
     pub overwritten: Vec<Id>,
-    /// The files in `files/` that the next state no longer has.
+    /// The files that this state has and the next state has deleted. Their contents are still in `files/`.
     #[prost(uint64, repeated, tag = "5")]
     pub removed: Vec<Id>,
     /// The disk space that only this state needs.

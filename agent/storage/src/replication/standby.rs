@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::layout::{Layout, StandbyStatus, content_path};
 use super::store::{Store, repair};
-use crate::core::index::Index;
+use crate::core::standby_index::Index;
 use crate::core::wire::{Body, ListEntry};
 use crate::error::Error;
 use crate::io::connection::{self, Connection, run_blocking};

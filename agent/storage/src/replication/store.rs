@@ -18,8 +18,8 @@ use self::history::History;
 use super::journal::Journal;
 use super::layout::{Head, Layout, RecoveryTimes, StandbyStatus, content_path, remove};
 use crate::core::entry::{Kind, name_memory};
-use crate::core::index::{self, File, Id, Index};
 use crate::core::recovery_point_time::commit_time;
+use crate::core::standby_index::{self, File, Id, Index};
 use crate::core::wire::{Body, Commit};
 use crate::error::Error;
 use crate::io::connection::CancelCheck;
@@ -91,7 +91,7 @@ impl<'a> Store<'a> {
             overwritten: BTreeMap::new(),
             allowance: 0,
         };
-        for root in (0..dirs).map(|dir| index::name(dir, b"")) {
+        for root in (0..dirs).map(|dir| standby_index::name(dir, b"")) {
             if !store.index.names.contains_key(&root) {
                 store.create_file(root, Kind::new(Kind::DIRECTORY))?;
             }
@@ -105,12 +105,12 @@ impl<'a> Store<'a> {
 
     /// Applies one change to a valid path in the directory with this number.
     pub fn change(&mut self, dir: usize, path: &[u8], change: Body) -> Result<(), Error> {
-        let name = index::name(dir, path);
+        let name = standby_index::name(dir, path);
         match change {
             Body::Create(kind) => self.create_file(name, kind),
             Body::Link(existing) => {
                 self.account_memory(name_memory(&name))?;
-                match self.index.find(&index::name(dir, &existing))? {
+                match self.index.find(&standby_index::name(dir, &existing))? {
                     (_, file) if file.kind.is_directory() => Err(Error::Protocol("it links to a directory")),
                     (id, _) => self.index.add_name(name, id),
                 }
@@ -184,8 +184,8 @@ impl<'a> Store<'a> {
         };
         redo.append(id, change)?;
         self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_CHANGE_BYTES));
-        // All appended data goes into the journal. So base the journal's size limit on the larger of the old
-        // and the new data size.
+        // Data that is appended to a file also goes through the journal, so a growing volume needs a larger
+        // journal. The limit therefore uses the larger of the committed size and the new size of the data.
         let size = self.bytes.max(self.head.status.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
@@ -193,8 +193,8 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Fails if the file system cannot store a file of this size. If this were detected only when replaying
-    /// the journal, the failure would be permanent.
+    /// Fails if the file system cannot store a file of this size. This must be checked before the commit,
+    /// because a committed journal with such a size would fail at every replay.
     fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
         let path = content_path(id);
         let file = self
@@ -296,9 +296,9 @@ impl<'a> Store<'a> {
         Ok(head)
     }
 
-    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the
-    /// history and returns `false`. Without this fallback, truncating a file that is larger than the free
-    /// space would block replication forever.
+    /// Reserves disk space for a commit: for replaying the redo journal, and for the undo journal that the
+    /// history needs. If the undo journal does not fit, drops the history and returns `false`. Otherwise,
+    /// truncating a file that is larger than the free space would block replication forever.
     fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
         let replay_bytes = std::mem::take(&mut self.replay_bytes);
         match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
@@ -311,7 +311,8 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Removes the contents of the files that a commit has deleted. Only the history could need them.
+    /// Removes the contents of the files that a commit has deleted. Call this only if the previous state is
+    /// not kept in the history, which would need these contents.
     fn remove_deleted_files(&self) -> Result<(), Error> {
         let ids = self.committed.files.keys();
         ids.filter(|id| !self.index.files.contains_key(id))

@@ -7,8 +7,8 @@ use std::path::Path;
 use parking_lot::Mutex;
 
 use crate::core::checksum::{self, Checksum};
-use crate::core::index::Index;
 use crate::core::path;
+use crate::core::standby_index::Index;
 use crate::error::Error;
 use crate::io::connection::CancelCheck;
 use crate::io::content::{self, Chunk};

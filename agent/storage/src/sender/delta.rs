@@ -19,9 +19,9 @@ use crate::io::scan::{Omitted, Scanner};
 
 /// A subset of a directory that can be sent independently of the rest.
 pub struct Delta {
-    /// The paths in this subset that the target already has, according to the replica.
+    /// The paths in this subset that the target already has, according to the sender's [`Replica`] of it.
     pub old: BTreeSet<Vec<u8>>,
-    /// The current entries of these names, and all new entries.
+    /// The source's current entries for the paths in `old`, and for all new paths.
     pub tree: Tree,
     pub omitted: Omitted,
 }
@@ -67,14 +67,16 @@ pub fn scan(
     })
 }
 
-/// Returns the additional names that `sync_tree` needs: hard links of changed files, names that the temporary
-/// directory must avoid, and directories whose timestamps may change on the target.
+/// Returns the unchanged paths that `sync_tree` needs in addition to the changed ones: other hard links of
+/// changed files, names that could collide with its temporary directory for renames, and directories whose
+/// timestamps may change on the target.
 fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTreeSet<Vec<u8>> {
     let mut is_changed = vec![false; replica.files.len()];
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
         is_changed[*number] = true;
     }
-    // Renaming a directory changes the path of a hard link inside it, but not the link's timestamps.
+    // Find other hard links by inode. If a directory is renamed, a hard link inside it gets a new path, but
+    // the file's timestamps do not change. So the file's other paths are not in `old`.
     let linked = tree.values().filter(|entry| entry.is_hard_linked());
     let linked: HashSet<_> = linked.map(|entry| Some(entry.stamp.inode)).collect();
     let mut paths = BTreeSet::from([Vec::new()]);

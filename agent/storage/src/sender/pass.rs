@@ -32,8 +32,9 @@ use crate::io::scan;
 use crate::io::tracer::Changes;
 use crate::options::Options;
 
-/// With at least this many paths, a frozen pass waits for [`delta::barrier`] (up to 10 ms), which may save
-/// the second scan. With fewer, scanning again is faster.
+/// With at least this many paths, a pass in [`Mode::Frozen`] waits up to 10 ms for [`delta::barrier`]. The
+/// barrier can replace the second scan that checks for concurrent writes. With fewer paths, that scan is
+/// faster than the wait.
 const MIN_NAMES_FOR_BARRIER: usize = 2000;
 
 /// The statistics of a pass. Sizes are in bytes.
@@ -185,8 +186,8 @@ impl Session {
 
     fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
-        // A second scan detects writes that happen after the first scan. Only a pass in `Mode::Frozen` may
-        // skip the second scan. In the last pass of a move, such writes would be lost.
+        // A second scan at the end of this pass detects writes that happened after the first scan. A pass in
+        // `Mode::Frozen` may skip it. The last pass of a move must not, because such writes would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =
@@ -198,8 +199,8 @@ impl Session {
             conn,
             progress: &self.progress,
             is_last: true,
-            // No write is missed. The kernel's trace covers the writes before the scan, and any later write
-            // changes the file's timestamp.
+            // The kernel's trace reports the writes from before the scan. A later write changes the file's
+            // timestamp, which `check_unchanged` detects below.
             changes: &self.tracking.changes(dir),
         };
         let may_snapshot = mode == Mode::Frozen && dir.has_reliable_stamps();

@@ -1,4 +1,5 @@
-//! Sends the names, contents and attributes that differ between a scan and the replica.
+//! Sends the names, contents and attributes that differ between a scan of the source and the *replica*, which
+//! is the sender's model of the target.
 
 use std::collections::HashSet;
 use std::fs;
@@ -33,7 +34,8 @@ const MAX_SNAPSHOTS: usize = 256;
 /// How often a traced file is read completely. In between, passes read only the parts that the kernel's trace
 /// reports. The full read repairs anything that the trace has missed.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
-/// A file that has grown by more spans than this is read completely, which skips holes faster.
+/// A file that has grown by more than this many spans (of 1 MiB) is read completely, because a complete read
+/// skips holes faster.
 const MAX_NEW_SPANS: u64 = 1 << 16;
 
 /// A snapshot of a file, taken during a pass and sent later.
@@ -146,8 +148,9 @@ impl Transfer<'_> {
         let size = entry.stamp.size;
         let watched = self.changes.get(&inode.number);
         let was_tracked = file.tracked == Some(inode);
-        // Do not start relying on the trace in a last pass, because a last pass does not sync. Pages that
-        // were dirty before the watch began stay dirty, and the kernel would not report writes to them.
+        // A pass while the programs are stopped or frozen (`is_last`) does not sync, so it must not start
+        // relying on the trace. Pages that were dirty before tracing began stay dirty, and the kernel does
+        // not report further writes to a dirty page.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);

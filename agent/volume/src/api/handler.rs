@@ -7,8 +7,8 @@ use skep_manager::{ControlError, Manager};
 use skep_model::*;
 use skep_orchestrator::cron_schedule::Schedule;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
-use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::trusted_roots::digest;
 use skep_orchestrator::volume::backups::DEFAULT_SCHEDULE;
 use skep_orchestrator::volume::backups::assignments::may_start;
 use skep_orchestrator::volume::backups::policy::Policy;
@@ -23,8 +23,8 @@ use super::requests::{
 };
 use crate::backups::other_swarms;
 use crate::backups::worker_client::{Work, run_worker};
-use crate::identity::requests as choices;
-use crate::replication::requests as replication;
+use crate::identity::choose_command as choices;
+use crate::replication::user_commands as replication;
 
 /// Handles one request, and returns its response.
 ///
@@ -195,7 +195,8 @@ async fn check_password(repository: &BackupRepository, password: &str) -> anyhow
     if digest(password) == repository.unconfirmed_password {
         return Ok(());
     }
-    // An earlier password is accepted too, but it can only be verified by opening the repository.
+    // The password is not the one that awaits confirmation. It may be an earlier password of the repository,
+    // which is accepted too. Only opening the repository can verify that.
     let config = &repository.config;
     ensure!(
         work::<bool>(config, Work::Exists).await?,
@@ -263,7 +264,8 @@ async fn work<T: DeserializeOwned>(repository: &RepositoryAssignment, work: Work
         .map_err(|error| anyhow!(error.text))
 }
 
-/// Sets a repository that was derived from `state`.
+/// Builds the change that sets the repository. If `state` has a repository, the change names it as the
+/// expected previous value, so that a concurrent change to it is not overwritten.
 fn repository_change(state: &ClusterState, repository: BackupRepository) -> Change {
     Change::SetBackupRepository(Box::new(SetBackupRepository {
         repository: Some(repository),

@@ -9,8 +9,8 @@ use skep_model::{
 };
 use skep_storage::backups::Backup;
 
-use crate::identity::requests::{ChooseVolume, VolumeDescription};
-use crate::replication::requests::{FailoverProposal, NearestRecoveryPoint, Overview};
+use crate::identity::choose_command::{ChooseVolume, VolumeDescription};
+use crate::replication::user_commands::{FailoverProposal, NearestRecoveryPoint, Overview};
 
 /// A request with its response type. The client and the handler both take the type from here.
 pub trait Request {

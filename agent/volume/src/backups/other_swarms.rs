@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use skep_model::{BackupRef, SECOND, Timestamp, VolumeRecord};
-use skep_orchestrator::duration::format_age;
+use skep_orchestrator::duration_format::format_age;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume_data::records::lookup;
 use skep_storage::backups::Backup;

@@ -16,12 +16,12 @@ use skep_model::{ReportVolumeJob, VolumeJobAssignment, VolumeJobPhase};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::job::Job;
+use super::job_context::Job;
 use super::scratch::ensure_no_symlink_mounts;
 use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::local::paths::{RetainReason, VolumePaths, exists, rename};
-use crate::replication::rounds;
+use crate::replication::source_io;
 use crate::task_set::until;
 
 const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -130,7 +130,7 @@ async fn fetch(job: &Job) -> Result<(), VolumeError> {
     }
     let dirs = job.scratch.begin(&volumes).await?;
     match &requested.recovery_point {
-        Some(recovery_point) => rounds::fetch(&job.store, &job.context, recovery_point, &dirs).await?,
+        Some(recovery_point) => source_io::fetch(&job.store, &job.context, recovery_point, &dirs).await?,
         None => {
             job.work(Work::Fetch {
                 id: requested.backup,

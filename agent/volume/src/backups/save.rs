@@ -8,7 +8,7 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_common::blocking::in_place;
-use skep_docker::engine::backups::{hidden_volume, service_id};
+use skep_docker::engine::backup_support::{hidden_volume, service_id};
 use skep_orchestrator::volume_data::backup_labels::{MAX_PAUSE, PRE_BACKUP_COMMAND};
 use skep_storage::backups::{Backup, Identity, VolumeDir};
 use skep_storage::worker::Sender;
@@ -16,7 +16,7 @@ use skep_storage::{Error, Options, Progress};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::job::Job;
+use super::job_context::Job;
 use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::freezer::freezer_files_of;
@@ -136,8 +136,9 @@ async fn writers(
 
 /// Runs the command of the label `skep.volume.before` in each task that writes to the volumes.
 ///
-/// The command is never killed. Its orphans would pass to the container's init process, and PostgreSQL as
-/// init restarts when any child dies of a signal. The freeze includes the command, so the copy is consistent.
+/// The command is never killed, because its orphaned children would pass to the container's init process. If
+/// that is PostgreSQL, it restarts when any child dies of a signal. A command that is still running is frozen
+/// with its container, so the copy stays consistent.
 async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeError> {
     let commands = job.assignment().before;
     for container in writers(job, volumes).await? {
@@ -234,7 +235,8 @@ async fn last_pass(
     }
     let mut at = 0;
     let pass = async {
-        // Read the time here, because the freeze may first wait for another one.
+        // Read the backup's time only once the containers are frozen, because this freeze may first have to
+        // wait for another freeze to end.
         at = job.context.clock.now();
         let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
         match try_join_all(passes).await {

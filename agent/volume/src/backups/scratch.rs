@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, disk, if_found};
 use skep_model::{Assignments, VolumeJobId};
-use skep_orchestrator::root_ca::digest;
+use skep_orchestrator::trusted_roots::digest;
 use skep_orchestrator::volume_data::bind_mounts::{bind_sources, is_within};
 use skep_storage::backups::VolumeDir;
 
@@ -121,8 +121,8 @@ impl Scratch {
     }
 
     pub async fn clear(&self) -> Result<(), VolumeError> {
-        // Avoid needless writes. If the disk rejects writes, a task whose data is already in place must still
-        // be able to start.
+        // Without a manifest there is nothing to remove, so do not write to the disk. A task whose data is
+        // already in place must be able to start even if the disk rejects writes.
         if !self.has_manifest()? {
             return Ok(());
         }

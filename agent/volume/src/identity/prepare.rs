@@ -32,7 +32,7 @@ use crate::local::data_dirs::Store;
 use crate::local::paths::{RetainReason, rename};
 use crate::local::verify::{inspect, mark};
 
-/// The delay before a failed download is retried. Each attempt may cost money.
+/// The delay before a failed download is retried. A storage provider may charge for each attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -56,8 +56,10 @@ impl Drop for NotifyOnDrop<'_> {
 }
 
 /// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a
-/// restore begins to swap its data. Tasks of job services never wait. The swap waits for those tasks to
-/// finish instead of stopping them, so they would deadlock with it.
+/// restore begins to swap in the data of the task's volume.
+///
+/// Tasks of job services never wait. A restore lets such tasks finish instead of stopping them, so the task
+/// and the restore would wait for each other.
 pub fn blocking_restore(assignments: &Assignments, task_id: &TaskId) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &assignments

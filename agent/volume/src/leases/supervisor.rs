@@ -8,7 +8,7 @@ use skep_model::desired_state::DesiredState;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::config::WatchdogConfig;
+use super::watchdog_files::WatchdogConfig;
 use crate::error::VolumeError;
 use crate::task_set::until;
 
@@ -91,7 +91,7 @@ fn log_once(last: &mut Option<VolumeError>, new: Option<VolumeError>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::config::LeaseConfig;
+    use super::super::watchdog_files::LeaseConfig;
     use super::*;
     use crate::test_timeline::Timeline;
 

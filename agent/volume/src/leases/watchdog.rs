@@ -4,7 +4,7 @@
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
 
-mod host;
+mod system_io;
 #[cfg(test)]
 mod tests;
 
@@ -19,11 +19,11 @@ use skep_model::LeaseId;
 use skep_orchestrator::volume::replication::lease::key_for;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::config::{Epochs, Files, WatchdogConfig, WatchdogState};
 use super::core::lease_holder::{LeaseClient, Verdict};
 use super::core::message::{MAX_PACKET_BYTES, Message};
+use super::watchdog_files::{Epochs, Files, WatchdogConfig, WatchdogState};
 use crate::freezer;
-use host::{Host, System};
+use system_io::{Host, System};
 
 /// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after
 /// about this time.
@@ -89,8 +89,8 @@ impl<H: Host> Watchdog<'_, H> {
         self.config.replace(config);
     }
 
-    /// Stores the armed epochs and reloads the config at each tick. Returns when the config is from another
-    /// version of Skep.
+    /// At each tick, stores which epoch of each lease this watchdog enforces, and reloads the config. Returns
+    /// when the config is from another version of Skep.
     async fn sync_files(&self, mut stored: Epochs) {
         loop {
             sleep(TICK_INTERVAL).await;
@@ -149,8 +149,9 @@ impl<H: Host> Watchdog<'_, H> {
         }
     }
 
-    /// Stores the discovered containers of a lease. A fenced container is never forgotten, because it would
-    /// then be thawed. Discovery omits a container that a user has paused.
+    /// Stores the freezer files of a lease's containers. While the lease's tasks must not run, files are only
+    /// added, because a container that dropped out of the list would be thawed. That could otherwise happen
+    /// when a user pauses a container, because `found` omits paused containers.
     fn update_freezer_files(&self, id: &LeaseId, mut found: Vec<PathBuf>, now: Duration) {
         let clients = self.clients.borrow();
         let mut freezer_files = self.freezer_files.borrow_mut();

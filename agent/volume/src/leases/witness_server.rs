@@ -16,9 +16,9 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::config::{Epochs, read, write};
 use super::core::message::{MAX_PACKET_BYTES, Message, PORT};
 use super::core::witness::Witness;
+use super::watchdog_files::{Epochs, read, write};
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 
@@ -36,7 +36,8 @@ fn witnessed(assignments: &Assignments) -> impl Iterator<Item = &LeaseAssignment
 
 pub async fn run(context: &NodeContext) {
     let mut desired = context.desired.clone();
-    // `wait_for` succeeds on a closed channel if the last value matches. `has_changed` fails on it.
+    // End the loop when the channel is closed. `wait_for` alone would still succeed if the last value
+    // matches, so `has_changed`, which fails on a closed channel, is checked too.
     while desired
         .wait_for(|desired_state| witnessed(&desired_state.assignments).next().is_some())
         .await

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 use skep_model::VolumeMarker;
-use skep_orchestrator::root_ca::digest;
+use skep_orchestrator::trusted_roots::digest;
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
 /// The name of a directory in Docker's data root. It lists the host directories that have a marker, and is

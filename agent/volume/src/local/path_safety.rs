@@ -23,8 +23,8 @@ pub fn find_writable_parent(dir: &Path) -> Result<Option<&Path>, FileError> {
     Ok(None)
 }
 
-/// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template
-/// matches every name.
+/// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template,
+/// such as `{{.Task.Slot}}`, may expand to any name, so all entries of its directory are checked.
 pub fn has_symlink_component(base: &Path, path: &str) -> Result<bool, FileError> {
     if path.is_empty() {
         return Ok(false);

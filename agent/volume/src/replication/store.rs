@@ -171,9 +171,9 @@ fn write_generation(dir: &Path, generation: u64) -> Result<(), FileError> {
     disk::replace(&path, generation.to_string().as_bytes()).on_file("write", &path)
 }
 
-/// Whether an unassigned standby may be removed. A standby from another generation is kept. The generation
-/// changes when the managers are restored from a backup, and they may then have forgotten the last standby of
-/// a dead node.
+/// Whether an unassigned standby may be removed. A standby from another generation of the swarm is kept. The
+/// generation changes when the managers are restored from a backup. Restored managers may not know this
+/// standby, although it may hold the last copy of a dead node's data.
 fn is_abandoned(dir: &Path, generation: u64) -> bool {
     // The modification time of `copy/` shows the last replication round, because each round replaces a file
     // in it.

@@ -103,8 +103,8 @@ impl IpRecv for Tun {
         Ok(packets.into_iter().filter_map(|packet| packet.try_into_ip().ok()))
     }
 
-    /// Reports an unlimited MTU. Padding cannot make a packet too large: packets are padded to a multiple of
-    /// 16 bytes, and the device's real MTU is such a multiple.
+    /// Reports an unlimited MTU. The MTU only limits WireGuard's padding, and no limit is needed: packets are
+    /// padded to a multiple of 16 bytes, and the device's real MTU is such a multiple.
     fn mtu(&self) -> MtuWatcher {
         MtuWatcher::new(u16::MAX)
     }

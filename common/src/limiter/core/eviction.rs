@@ -20,9 +20,10 @@ pub struct Limits {
     pub max_total: usize,
     /// The maximum number of entries per client.
     pub max_per_client: usize,
-    /// How long a new entry is protected from eviction. During this time, only a client with fewer entries
-    /// can evict it; the new entries of other clients are rejected. Without this protection, a client that
-    /// sends queries too fast would evict its own queries before they are answered.
+    /// How long a new entry is protected from eviction. During this time, the entry can be evicted only in
+    /// favor of a client that has fewer entries than the entry's owner. Any other client's new entry is
+    /// rejected instead. Without this protection, a client that sends queries too fast would evict its own
+    /// queries before they are answered.
     pub grace: Duration,
 }
 

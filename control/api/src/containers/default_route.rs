@@ -9,7 +9,7 @@ use skep_model::NO_GATEWAY_OPTION;
 
 use crate::Api;
 use crate::daemon::ApiError;
-use crate::overlays::known_networks;
+use crate::overlay_lookup::known_networks;
 
 /// Whether the container has a non-overlay network with a gateway. `endpoints` is keyed by network name or
 /// id.

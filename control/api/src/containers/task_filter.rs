@@ -5,9 +5,9 @@ use http_body_util::BodyExt;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use super::rewrite::list;
+use super::response_rewriter::list;
 use crate::Api;
-use crate::core::container::TASK_LABEL;
+use crate::core::container_request::TASK_LABEL;
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::daemon::ApiError;

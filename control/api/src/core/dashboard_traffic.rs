@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use skep_model::Flow;
-use skep_model::api::watch::TrafficEdge;
+use skep_model::api::dashboard_events::TrafficEdge;
 
 use super::dashboard_load::round_to_bits;
 use super::dashboard_objects::{Objects, encode_objects, push_changes};

@@ -38,8 +38,8 @@ pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a 
     image.filter(|_| container.image == spec.task.container.image)
 }
 
-/// Whether the service already pulls the tag that `spec` names. Ignores the stored digest, because the Docker
-/// CLI omits the digest when the registry is unavailable.
+/// Whether the existing service `old` pulls its image from a registry, under the tag that `spec` names. The
+/// digest in `old` is ignored, because the Docker CLI sends no digest while the registry is unavailable.
 pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
     old.is_some_and(|old| {
         let container = &old.spec.task.container;
@@ -81,7 +81,7 @@ fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let [new, stored] = [spec, &old.spec].map(|spec| {
         let mut spec = spec.clone();
         service_defaults::insert(&mut spec);
-        // Requests do not have these fields.
+        // Clear the fields that only a stored spec has, so that they do not count as differences.
         let container = &mut spec.task.container;
         container.registry_auth = None;
         container.local_image = None;
@@ -104,8 +104,9 @@ fn names_registry(name: &str) -> bool {
 }
 
 /// Whether an inspected image may have been built on this node. Returns false for an image from
-/// `docker load`, because users load those on every node. In the containerd store, pulled and built images
-/// look the same, so only a registry lookup can tell them apart.
+/// `docker load`, because users load such images on every node themselves. In Docker's containerd image
+/// store, pulled and built images look the same, so both return true. The caller must ask the registry to
+/// tell them apart.
 pub fn may_be_built(image: &Value) -> bool {
     match image["Descriptor"].as_object() {
         Some(_) => image["Descriptor"]["annotations"]["io.containerd.image.name"].is_null(),

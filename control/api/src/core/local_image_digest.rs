@@ -73,9 +73,9 @@ impl ImageConfig {
         hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Returns the configuration file for `docker load`. Three harmless fields are copied from `original`
-    /// without verification. The digest does not cover them, because they change with every build or old
-    /// Engines do not report them.
+    /// Returns the configuration file for `docker load`. The harmless fields `created`, `variant` and the
+    /// health check's `StartInterval` are copied from `original` without verification. The digest cannot
+    /// cover these fields: they either change with every build, or are not reported by old Engines.
     pub fn into_file(self, original: &Value) -> Value {
         let mut file = self.0;
         for (key, value) in select(original, &["created", "variant"]) {

@@ -117,7 +117,8 @@ impl Rewriter {
     /// Buffers a chunk, and returns the output for the lines that are now complete.
     pub fn push(&mut self, chunk: &[u8]) -> Vec<u8> {
         if self.format.tty && !self.format.engine_timestamps && self.format.details.is_empty() {
-            // Pass the bytes through, because a prompt does not end with a newline.
+            // The lines need no changes, so do not wait for a complete line. A terminal's prompt has no
+            // newline, and would be held back.
             return chunk.to_vec();
         }
         self.buffer.extend_from_slice(chunk);
@@ -210,7 +211,7 @@ impl LogFormat {
             let engine_details = String::from_utf8_lossy(engine_details);
             let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_string();
             let swarm_keys: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
-            // The swarm's keys override the Engine's.
+            // If both the task's details and the Engine's details have a key, drop the Engine's pair.
             let engine_details = engine_details
                 .trim_end()
                 .split(',')

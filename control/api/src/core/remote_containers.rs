@@ -10,7 +10,8 @@ use skep_orchestrator::state::{ClusterState, should_run};
 use super::event::Event;
 
 /// The length of the container ids that `docker ps` shows. A shorter hex string, such as `cafe`, is not
-/// treated as an id. It could be a container name that a script uses on every host.
+/// treated as an id, because it could be the name of a local container. A request for that name must not
+/// reach a task on another node whose id happens to start with it.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::core::dashboard::Snapshot;
 use crate::core::dashboard_load::Load;
 use crate::core::dashboard_objects::Objects;
+use crate::core::dashboard_snapshot::Snapshot;
 use crate::core::latest_value::Latest;
 
 /// The data sent to readers. All readers share the same copy of each field.

@@ -28,9 +28,9 @@ use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for requests that Skep itself makes while it serves a client. The timeout is long, because a
-/// busy Engine can be very slow, and a client that used the Engine directly would wait too. In practice, it
-/// expires only after the client has disconnected. Proxied requests have no timeout.
+/// The timeout for Skep's own requests to the Engine, made while serving a client. Proxied requests have no
+/// timeout. The timeout is long, because a busy Engine can be very slow, and a direct client of the Engine
+/// would wait too. In practice, the client gives up before this timeout expires.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);
@@ -69,7 +69,8 @@ pub struct EngineRange {
 
 #[derive(Clone, Copy, Default)]
 struct VersionCache {
-    /// When the version was last requested. `None` after a failed connection.
+    /// When the Engine was last asked for its version. A failed connection resets this to `None`, so that the
+    /// next request asks again.
     requested_at: Option<Instant>,
     /// The versions that the Engine last reported.
     range: Option<EngineRange>,

@@ -73,14 +73,15 @@ fn copy_layers(input: impl Read, builder: &mut Builder<impl Write>) -> io::Resul
             }
             EntryType::Regular => {
                 let mut data = BufReader::with_capacity(64 << 10, entry);
-                // The first byte is only a hint: an uncompressed layer starts with a file name, which may
-                // begin with `{` or `[`.
+                // Tell JSON files from layers by their content. The first byte is only a hint, because an
+                // uncompressed layer starts with a file name, which may also begin with `{` or `[`.
                 let starts_as_json = matches!(data.fill_buf()?.first(), Some(b'{' | b'['));
                 if starts_as_json && size <= MAX_JSON_SIZE - json_size {
                     json_size += size;
                     let mut bytes = Vec::new();
                     data.read_to_end(&mut bytes)?;
-                    // A tar file ends with zero bytes, which JSON never contains.
+                    // The last byte decides: a layer is a tar file and ends with zero bytes, which JSON never
+                    // contains.
                     if bytes.last() != Some(&0) {
                         contents.json.insert(path, bytes);
                         continue;

@@ -180,8 +180,9 @@ impl ImageStore {
         let reader = ChannelReader(received, Bytes::new());
         let writer = BufWriter::with_capacity(CHUNK_SIZE, ChannelWriter(output.clone()));
         let name = reference.to_string();
-        // This future holds `output`, which keeps the Engine's input open. A transfer error is therefore
-        // reported before the Engine can fail on the truncated archive.
+        // This future holds `output`, so the Engine sees no end of the archive until the future returns. If
+        // the transfer fails, the caller therefore gets the transfer's error, and not the Engine's complaint
+        // about a truncated archive.
         let feed = async move {
             let rewriting = blocking(move || rewrite(reader, writer, &name));
             let (received, rewritten) = tokio::join!(receive(archive, input), rewriting);

@@ -150,7 +150,8 @@ impl LogCollector {
 
     async fn send(&self, bytes: Vec<u8>) {
         if !bytes.is_empty() && self.sender.send(Ok(Bytes::from(bytes))).await.is_err() {
-            // The client has disconnected, which also ends `run`.
+            // The client has disconnected. Nothing needs to be done here, because `run` in `logs.rs` notices
+            // the closed channel and returns.
             tracing::debug!("the reader of a log went away");
         }
     }

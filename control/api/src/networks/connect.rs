@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::Api;
 use crate::containers::{self, default_route};
-use crate::core::container::{self, NewAttachment};
+use crate::core::container_request::{self, NewAttachment};
 use crate::daemon::ApiError;
-use crate::overlays::{find_overlay, known_networks};
+use crate::overlay_lookup::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response, take_body};
 use crate::response::{ApiResult, api_error, bad_request, json as json_response, parse_json};
 
@@ -18,10 +18,10 @@ use crate::response::{ApiResult, api_error, bad_request, json as json_response, 
 pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
     let (mut call, bytes) = take_body(call).await?;
     let mut body: Value = parse_json(&bytes)?;
-    container::normalize_connect_keys(&mut body);
+    container_request::normalize_connect_keys(&mut body);
     let target = containers::resolve_overlay(api, reference).await?;
     // Let the Engine report a malformed body.
-    let Some(target) = target.filter(|_| container::is_connect_body(&body)) else {
+    let Some(target) = target.filter(|_| container_request::is_connect_body(&body)) else {
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
     let name = body["Container"].as_str().unwrap_or("");
@@ -33,8 +33,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
         return json_response(status, &container);
     }
     let container_id = container["Id"].as_str().unwrap_or("").to_string();
-    let mut request = container::parse_endpoint_request(&target, &body["EndpointConfig"]);
-    request.addresses.sources = container::sources(&container["Config"]);
+    let mut request = container_request::parse_endpoint_request(&target, &body["EndpointConfig"]);
+    request.addresses.sources = container_request::sources(&container["Config"]);
     let container_name = container["Name"]
         .as_str()
         .unwrap_or("")
@@ -55,28 +55,28 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     }
     // Create the new attachment before removing the old one. With no attachment at all, the node would remove
     // the local network, which the container's `NetworkMode` still refers to.
-    let names = container::names(&container_name, &container["Config"]);
+    let names = container_request::names(&container_name, &container["Config"]);
     let mut granted = containers::attach(api, request.clone(), &names).await;
     if is_attached {
         detach_stopped(api, &target, &container_id).await?;
         if granted.is_err() {
-            // The old attachment may have held the requested address, or the network's last available
-            // address.
+            // Try again, now that the old attachment is released. It may have held the requested address, or
+            // the network's last available address.
             granted = containers::attach(api, request, &names).await;
         }
     }
     let Some(attachment) = granted? else {
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
-    container::set_addresses(&mut body["EndpointConfig"], &attachment.addresses);
+    container_request::set_addresses(&mut body["EndpointConfig"], &attachment.addresses);
     call.path = format!("/networks/{}/connect", attachment.engine_id);
     let response = proxy_with_body(api, call, body.to_string().into_bytes()).await;
     finish_connect(api, response, &attachment, &container_id).await
 }
 
-/// Detaches a stopped container from an overlay before it is reconnected. Otherwise the Engine would keep the
-/// old endpoint settings. Docker replaces these settings only on Swarm networks, and treats Skep's overlays
-/// as local networks.
+/// Detaches a stopped container from an overlay before it is connected again. Otherwise the Engine would keep
+/// the endpoint's old settings. The Engine replaces those settings on a second connect only for Swarm
+/// networks, and it sees Skep's overlays as local networks.
 async fn detach_stopped(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = known_networks(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");
@@ -122,7 +122,7 @@ pub async fn disconnect(api: &Api, reference: &str, call: ApiRequest) -> ApiResu
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
     let mut body: Value = parse_json(&bytes)?;
-    container::normalize_connect_keys(&mut body);
+    container_request::normalize_connect_keys(&mut body);
     let name = body["Container"].as_str().unwrap_or("");
     let id = containers::full_id(api, name).await?;
     call.path = format!("/networks/{engine_id}/disconnect");

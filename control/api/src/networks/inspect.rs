@@ -14,7 +14,7 @@ use crate::core::local_networks::LocalNetworks;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::daemon::Membership;
-use crate::overlays::{find_overlay, find_overlay_by_prefix, known_networks};
+use crate::overlay_lookup::{find_overlay, find_overlay_by_prefix, known_networks};
 use crate::proxy::{ApiRequest, proxy_request};
 use crate::response::{ApiResult, api_error, bool_value, ok};
 

@@ -14,7 +14,7 @@ use crate::core::json::with_member;
 use crate::core::query::encode;
 use crate::daemon::Membership;
 use crate::io::engine::read_json_response;
-use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
+use crate::overlay_lookup::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, json as json_response, not_implemented, rpc_error};
 
@@ -30,14 +30,16 @@ pub fn uses_plugin_driver(request: &NetworkSpec) -> bool {
 }
 
 /// Creates a network with a plugin driver by forwarding the request to the Engine. Refuses a network that
-/// would span all nodes, with the error that the module docs describe.
+/// would span all nodes. The error is "not supported by Skep yet" for an installed plugin, and Swarm's
+/// "legacy plugin ..." for any other plugin.
 pub async fn create(api: &Api, call: ApiRequest, body: Vec<u8>, request: &NetworkSpec) -> ApiResult {
     let membership = api.daemon.membership();
     let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));
     let (body, swarm_scope_error) = match request.scope.as_str() {
         "swarm" => (body, NO_SWARM_MESSAGE),
-        // Request the scope `local`, so that the Engine rejects a global driver. Without a scope, a newer
-        // Engine would create the network on this node alone.
+        // The client gave no scope. Request the scope `local`, so that the Engine rejects a driver whose
+        // scope is global. Without a scope, recent Engines would accept that driver, and create the network
+        // on this node alone.
         "" if is_member => (
             with_member(&body, "Scope", json!("local")).unwrap_or(body),
             GLOBAL_DRIVER_MESSAGE,

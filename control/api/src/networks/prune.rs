@@ -16,7 +16,7 @@ use crate::core::time::parse_timestamp;
 use crate::daemon::{ApiError, Membership};
 use crate::events::now;
 use crate::io::engine::read_json_response;
-use crate::overlays::{known_networks, used_networks};
+use crate::overlay_lookup::{known_networks, used_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, bad_request, filters, ok};
 

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use skep_manager::{ByteStream, TunnelRequest};
 
 use crate::Api;
-use crate::core::container::TASK_LABEL;
+use crate::core::container_request::TASK_LABEL;
 use crate::core::query::encode;
 use crate::core::remote_containers::{Access, is_allowed, is_node_request};
 use crate::daemon::ApiError;
@@ -28,8 +28,8 @@ pub async fn check(
 ) -> Result<(), ApiError> {
     match segments {
         ["skep", "images", image] if method == "GET" && *image == tunnel.image => Ok(()),
-        // On an image tunnel, the real caller may be a worker; the manager only relays. So allow nothing
-        // else.
+        // A tunnel that was opened for an image allows only the download of that image. The manager may be
+        // relaying for a worker, and workers are not trusted.
         _ if !tunnel.image.is_empty() => Err(forbidden()),
         path if tunnel.container_id.is_empty() => match is_node_request(method, path) {
             true => Ok(()),

@@ -13,14 +13,14 @@ use skep_manager::{
     ByteStream, ControlError, LOSS_OF_QUORUM, Leader, LogError, LogStats, Manager, ManagerApi, UnlockKey,
 };
 use skep_model::id::{RaftId, object_id};
-use skep_model::restore::{ReconnectRequest, RestoreRequest};
+use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::*;
 use skep_orchestrator::check;
 use skep_orchestrator::docker_socket::Sockets;
-use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::task_failures::FailureTracker;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, mpsc, watch};
 

@@ -17,7 +17,7 @@ use skep_orchestrator::volume::replication::failover;
 use tokio::time::timeout;
 
 use crate::core::query::{Query, encode, encode_name};
-use crate::core::{name_lookup, volumes};
+use crate::core::{name_lookup, volume_rows};
 use crate::daemon::{ApiError, Membership, page_not_found};
 use crate::events::now;
 use crate::io::engine::read_from_node;
@@ -54,7 +54,7 @@ impl<'a> NodeClient<'a> {
             let users = VolumeUsers::on_node(self.state, &node.id);
             // If the node cannot measure its volumes, they are listed without sizes.
             let inventory = self.full_inventory(node, &users).await.ok();
-            volumes::rows(self.state, node, &users, response, inventory.as_ref())
+            volume_rows::rows(self.state, node, &users, response, inventory.as_ref())
         });
         let measured: Vec<_> = measured.collect();
         let rows = stream::iter(measured)
@@ -152,7 +152,7 @@ impl<'a> NodeClient<'a> {
         if status.is_success() {
             self.api
                 .events
-                .publish(volumes::removal_event(node, name, uid, now()));
+                .publish(volume_rows::removal_event(node, name, uid, now()));
             if retained == Some(&node.id) || records().any(|record| record.node_id == node.id) {
                 self.forget(name, &node.id).await?;
             }
@@ -180,8 +180,9 @@ impl<'a> NodeClient<'a> {
         Ok(())
     }
 
-    /// Returns the only node that has the volume. Fails if an unreachable node may have one of this name too.
-    /// `retained` is the node that kept the volume after a failover. Such a volume is on no other node.
+    /// Returns the only node that has a volume of this name. Fails if several nodes have one, or if a node
+    /// did not respond and so might have one. `retained` is set if the volume is old data that a failover
+    /// kept on that node. No other node has such a volume, so unresponsive nodes do not matter then.
     async fn only_location(&self, name: &str, retained: Option<&NodeId>) -> Result<&'a Node, ApiError> {
         let (found, unreachable) = self.locations(name).await?;
         let names: Vec<&str> = found.iter().map(|(node, _)| node_name(node)).collect();
@@ -220,7 +221,8 @@ impl<'a> NodeClient<'a> {
         let requests = members.map(|node| async move {
             let response = match node.state() {
                 NodeState::Ready => {
-                    // `request` gives the local Engine minutes, which only a removal needs.
+                    // Add a shorter timeout. `Self::request` waits minutes for the local Engine, and only the
+                    // removal of a volume needs that long.
                     let response = timeout(REQUEST_TIMEOUT, self.request(node, Method::GET, path)).await;
                     response.ok().and_then(Result::ok)
                 }

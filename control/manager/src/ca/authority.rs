@@ -1,6 +1,6 @@
 //! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the
-//! default of `--cert-expiry` (also in `control/model/src/cluster.rs`). `server/ca.rs` decides who gets a
-//! certificate.
+//! default of `--cert-expiry` (also in `control/model/src/cluster_spec.rs`). `server/ca.rs` decides who gets
+//! a certificate.
 //!
 //! Every certificate is valid from 1970 on, so even a node with a wrong clock never sees a start date in the
 //! future. A root certificate does not expire; a new one replaces it (`docker swarm ca --rotate`).
@@ -139,9 +139,9 @@ impl Authority {
     }
 }
 
-/// Issues a PEM certificate for a node, signed by the current signing root. `since` is the log position at
-/// which `node` was read. `now` is in Unix seconds. During a rotation, the new root's cross-signed
-/// certificate is appended.
+/// Issues a PEM certificate for a node, signed by the swarm's root. During a root rotation, the new root
+/// signs instead, and its cross-signed certificate is appended. `since` is the log position at which `node`
+/// was read. `now` is in Unix seconds.
 pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,

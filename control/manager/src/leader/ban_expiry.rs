@@ -7,7 +7,7 @@ use skep_common::chain;
 use skep_model::{Change, UpdateDenyList};
 use skep_orchestrator::network::deny_list::next_expiry;
 
-use super::log::Log;
+use super::log_access::Log;
 
 /// How often to check while some ban has an expiry time. The loop polls instead of sleeping until that time,
 /// because the clock may be changed. Bans that expire within one interval share a log entry.

@@ -1,6 +1,6 @@
 //! Runs the leader's sessions with nodes, and records their heartbeats. Sets the default heartbeat period
-//! (also in `control/model/src/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this
-//! node already"). `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs`
+//! (also in `control/model/src/cluster_spec.rs`), and refuses cloned machines ("another machine, at ..., is
+//! this node already"). `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs`
 //! handles nodes whose heartbeats stop.
 
 pub mod feed;
@@ -154,7 +154,8 @@ impl Dispatcher {
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
-        // Hold the lock from the check to the insert, so that two clones cannot both pass.
+        // Hold the lock until the session is inserted. Otherwise two clones of a node could both pass the
+        // check below.
         let inner = self.inner.lock();
         // Skip the clone check if the node connects from its advertised address. Such a caller is the
         // original machine.
@@ -346,7 +347,7 @@ impl Dispatcher {
         }
     }
 
-    /// The clock offset of each node that has sent a heartbeat, all relative to the same clock.
+    /// How far each node's clock was ahead of this manager's clock at the node's last heartbeat.
     pub fn clock_offsets(&self) -> BTreeMap<NodeId, Nanos> {
         self.inner.lock().clock_offsets.clone()
     }
@@ -394,8 +395,8 @@ impl Inner {
         self.sessions.get_mut(node_id).filter(|session| session.id == id)
     }
 
-    /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader
-    /// change.
+    /// Sends a changed heartbeat period to all sessions. Also restarts every node's heartbeat timeout, as a
+    /// leader change does.
     fn set_heartbeat_period(&mut self, period: Duration) {
         // If no period was set in this term yet, the open sessions have received the default period.
         if self.heartbeat.replace(period).unwrap_or(DEFAULT_HEARTBEAT_PERIOD) == period {
@@ -404,7 +405,8 @@ impl Inner {
         self.since = self.since.map(|_| Instant::now());
         let message = welcome(period);
         for (node_id, session) in &self.sessions {
-            // A node with a full queue times out, and gets the period in its next session.
+            // A node whose queue is full misses this message. It may then time out, and learns the new period
+            // in its next session.
             if session.messages.try_send(message.clone()).is_err() {
                 tracing::debug!(
                     node_id = node_id.as_str(),

@@ -16,7 +16,7 @@ use skep_model::*;
 use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, ReportedState, heartbeat_period};
-use super::log::Log;
+use super::log_access::Log;
 use grace_period::{LateNodes, StallTracker, TICK_INTERVAL};
 
 /// The number of heartbeats that a node may miss, as in swarmkit manager/dispatcher.
@@ -91,12 +91,13 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             });
         }
-        // Propose concurrently, so that the nodes of a failed rack share log entries, and tasks are not moved
-        // from one failed node to another.
+        // Propose all reports at once, so that the nodes of a failed rack are marked as down together.
+        // Otherwise tasks could be moved from one failed node to another.
         tokio::select! {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}
-            // The leader still receives heartbeats during a slow commit, so that time is not a stall.
+            // Keep ticking while the commit runs. The leader still receives heartbeats during a slow commit,
+            // so that time must not count as a stall of this manager.
             () = stalls.run() => {}
         }
     }

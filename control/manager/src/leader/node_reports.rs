@@ -10,7 +10,7 @@ use skep_model::*;
 use tokio::sync::{Mutex, mpsc};
 
 use super::dispatcher::{Dispatcher, NodeEvent};
-use super::log::Log;
+use super::log_access::Log;
 use super::write_throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 

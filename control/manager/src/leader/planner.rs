@@ -8,18 +8,19 @@ use std::time::Duration;
 use skep_common::chain;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
+use skep_orchestrator::task_failures::FailureTracker;
 
-use super::log::Log;
+use super::log_access::Log;
 use super::write_throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
-/// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps
-/// skipping the planned steps, and such steps must not fill the log.
+/// The max number of planning rounds in a row without a delay. If the planners need more rounds, the state
+/// machine probably keeps skipping their steps. The delay stops these useless steps from filling the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
-/// Each log entry that the planners did not propose allows this many more rounds without a delay. In a busy
-/// swarm, the planners always have new work, and must not be slowed down.
+/// Each log entry that the planners did not propose allows this many planning rounds beyond
+/// [`MAX_UNTHROTTLED_ROUNDS`]. In a busy swarm, the planners always have new work, and must not be slowed
+/// down.
 const ROUNDS_PER_ENTRY: u64 = 4;
 /// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -11,11 +11,12 @@ use skep_orchestrator::network::probe_key::{lagging_nodes, next_step};
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
-use super::log::Log;
+use super::log_access::Log;
 
-/// How often acknowledgements are checked. Also the minimum time between two steps.
+/// How often the leader checks which nodes have applied the current step of the key rotation. This is also
+/// the minimum time between two steps.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a step may take before the lagging nodes are logged.
+/// How long a step of the key rotation may take before the lagging nodes are logged.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Advances the rotation of the probe key. Runs while this manager leads.

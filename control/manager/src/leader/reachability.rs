@@ -9,7 +9,7 @@ use skep_model::*;
 use skep_orchestrator::network::connectivity;
 
 use super::dispatcher::Dispatcher;
-use super::log::Log;
+use super::log_access::Log;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use skep_common::chain;
 use skep_model::*;
-use skep_orchestrator::root_ca;
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::trusted_roots;
 
-use super::log::Log;
+use super::log_access::Log;
 use crate::ca::token;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The rotation in progress, if every node already has a certificate from its new root.
 fn completed_rotation(state: &ClusterState) -> Option<&RootRotation> {
     let rotation = state.cluster.as_ref()?.root_rotation.as_ref()?;
-    let issuer = root_ca::digest(&rotation.ca_cert);
+    let issuer = trusted_roots::digest(&rotation.ca_cert);
     let all = state.nodes.values().all(|n| n.issuer_digest == issuer);
     all.then_some(rotation)
 }

@@ -8,7 +8,7 @@ use skep_common::chain;
 use skep_model::{Change, ExpireContents};
 use skep_orchestrator::secret_config::revisions;
 
-use super::log::Log;
+use super::log_access::Log;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::{self, Dispatcher, NodeEvent, OpenedSession};
-use super::log::Log;
+use super::log_access::Log;
 use crate::clock::{Clock, SwarmClock};
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::{AgentMessage, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus};

@@ -9,7 +9,7 @@ use skep_common::chain;
 use skep_model::*;
 use skep_orchestrator::feature_level;
 
-use super::log::Log;
+use super::log_access::Log;
 
 /// How often to check whether the upgrade is due. The loop polls instead of sleeping until the deadline,
 /// because the clock may be changed.

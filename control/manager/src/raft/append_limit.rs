@@ -1,5 +1,5 @@
-//! Limits the size of the next append to one member, like TCP's slow start. Only confirmed appends count as
-//! progress, so a member behind a slow link needs small appends.
+//! Limits the size of the next append to one member, like TCP's slow start. An append counts as progress only
+//! once the member has confirmed all of it, so a member behind a slow link needs small appends.
 
 /// The limit that [`AppendLimit::restart`] sets, in bytes. The slowest supported link transfers this much in
 /// one second.

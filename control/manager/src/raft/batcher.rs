@@ -70,8 +70,8 @@ struct Waiter {
 
 #[derive(Default)]
 struct Queue {
-    /// The commands that wait to be written. Cancelled ones are dropped before the queue grows, so it is
-    /// never longer than the number of waiting callers.
+    /// The commands that wait to be written. Cancelled commands are removed before a new one is added, so
+    /// that they cannot pile up.
     waiting: VecDeque<Waiter>,
     /// Whether a task is writing the commands of this queue.
     is_served: bool,

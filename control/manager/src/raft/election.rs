@@ -99,8 +99,8 @@ impl ElectionTimer {
     }
 }
 
-/// Returns a random election timeout, which grows with the number of `lost` elections. If members are slow to
-/// vote, an early new election would only invalidate the votes in flight.
+/// Returns a random election timeout, which grows with the number of `lost` elections. Members may be slow to
+/// vote, and starting the next election too soon would invalidate the votes that are still in flight.
 fn random_timeout(lost: u32) -> Duration {
     rand::random_range(MIN_ELECTION_TIMEOUT..MAX_ELECTION_TIMEOUT) * (1 << lost.min(MAX_DOUBLINGS))
 }

@@ -114,8 +114,8 @@ pub fn heartbeat(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse 
 /// Handles a pre-vote request from the member `raft_id`.
 pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
     let lease = group.lease();
-    // Report a leader if this member would refuse its vote, so that the candidate does not start a futile
-    // election.
+    // If this member would refuse its vote, respond as if it had a leader. The candidate then does not start
+    // a futile election.
     let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
     let has_leader = group.has_leader_contact() || refuses;
     let last = group.last_log_id();

@@ -108,9 +108,10 @@ impl LeaderLease {
     }
 
     /// Handles another member's pre-vote by letting that member campaign first, because simultaneous
-    /// candidates split the vote. If this member is in a pre-vote too, the member with the longer log goes
-    /// first, or else the one with the greater Raft id. This member defers only once between leader contacts,
-    /// so that a member that cannot win does not block the others.
+    /// candidates split the vote. The other member goes first only if its log is at least as recent as this
+    /// member's. If both are in a pre-vote and their logs are equal, the greater Raft id goes first. This
+    /// member defers only once between leader contacts, so that a member that cannot win does not block the
+    /// others.
     pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), local: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
         let has_priority = if state.is_pre_voting {

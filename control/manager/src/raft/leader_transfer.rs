@@ -19,8 +19,9 @@ use crate::rpc::channel::request_with_timeout;
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Disables the leader's heartbeats during a transfer, and re-enables them on drop. The transfer's future may
-/// be dropped at any step, because the leader's loops end as soon as the successor leads.
+/// Disables the leader's heartbeats during a transfer, and re-enables them on drop. A guard is needed because
+/// the transfer can be cancelled at any point: it may run in one of the leader's loops, which end as soon as
+/// the successor leads.
 struct HeartbeatPause<'a> {
     group: &'a Group,
     has_yielded: &'a AtomicBool,

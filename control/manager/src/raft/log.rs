@@ -1,13 +1,13 @@
-//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines
-//! the tables.
+//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/tables.rs`
+//! defines the tables.
 //!
 //! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges
 //! them. A failed commit stops the manager, because the contents of the disk are then unknown.
 
-mod disk;
 mod file;
 mod sizes;
 mod startup;
+mod tables;
 mod weak_reader;
 mod writer;
 
@@ -28,10 +28,10 @@ use super::halt::Halt;
 use super::record::*;
 use super::store_encryption::Sealer;
 use super::types::*;
-use disk::{Bounds, COMMITTED, Shared, VOTE};
+use tables::{Bounds, COMMITTED, Shared, VOTE};
 use writer::{Op, Writer};
 
-pub use disk::{LogError, RECOVERY_HINT};
+pub use tables::{LogError, RECOVERY_HINT};
 pub use weak_reader::WeakLogReader;
 
 /// The number of attempts to open the store, which a stopped member may still hold open. With
@@ -74,7 +74,7 @@ impl LogStore {
             sizes: Mutex::default(),
             halt: Halt::default(),
             #[cfg(test)]
-            delay: disk::Delay::default(),
+            delay: tables::Delay::default(),
         };
         shared.prepare(path, must_exist)?;
         if is_new {

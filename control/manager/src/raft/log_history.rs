@@ -25,7 +25,7 @@ pub struct History {
     pub hashes: Hashes,
     /// Receives each state for which a hash is due (`state_hash.rs`).
     pub due: watch::Receiver<Arc<ClusterState>>,
-    /// The vote of the last leader for which [`Self::mark_leader_checked`] was called.
+    /// The vote of the latest leader whose requests can be checked. See [`Self::is_leader_checked`].
     checked_vote: Mutex<Option<Vote>>,
     snapshot_bytes: Arc<AtomicU64>,
 }

@@ -372,8 +372,8 @@ impl RaftNetwork<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if !self.found_log_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
-            // Probe with the last entry of an earlier term, because no member has entries of this leader's
-            // term at first.
+            // Ask whether the member has the batch's last entry from an earlier term. Asking for an entry of
+            // this leader's own term would be useless, because no member has one at first.
             let ids = || rpc.entries.iter().map(|entry| entry.log_id);
             let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
             let last = older.or(ids().next_back());
@@ -392,7 +392,8 @@ impl RaftNetwork<TypeConfig> for Connection {
         }
         let entries = &rpc.entries[..self.append_limit.count(rpc.entries.iter().map(entry_bytes))];
         let response = self.append(&rpc, rpc.prev_log_id, entries).await;
-        // Any error may be a timeout: tonic reports an expired `grpc-timeout` as `Cancelled`.
+        // After a large append has failed, send smaller ones. Treat every error as a possible timeout,
+        // because tonic reports an expired `grpc-timeout` as `Cancelled`.
         if response.is_err() && entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
             self.append_limit.restart();
         }

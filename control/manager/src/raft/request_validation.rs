@@ -116,8 +116,8 @@ async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     Ok(())
 }
 
-/// Halts this member because the leader's entries differ from those applied here. Applied entries are never
-/// dropped, and the message lists them.
+/// Halts this member because the leader's entries differ from those applied here. This member never drops
+/// applied entries. The halt message lists the changes that the leader lacks.
 async fn halt_on_divergence(group: &Group, index: u64) -> Status {
     let last = group.history().lineage.borrow().last();
     let last = last.map_or(index, |last| last.index).max(index);

@@ -16,9 +16,9 @@ use super::state_hash::{hash_states, report_hashes};
 use super::types::*;
 use crate::ca::commit_proof;
 
-/// How long to keep querying an unresponsive member before this manager votes anyway. Nodes without a session
-/// retry at least every two seconds, so within this time they also report the latest index that they have
-/// seen.
+/// How long to keep querying an unresponsive member before this manager votes anyway. The wait also gives
+/// nodes time to report the latest log index that they have seen, because a node without a session reconnects
+/// at least every two seconds.
 const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -107,8 +107,8 @@ async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
     }
 }
 
-/// Persists this member's commit high-water mark. Its last applied entry counts only if that entry is on
-/// disk.
+/// Persists this member's commit high-water mark. The mark includes the last applied entry only if that entry
+/// is already on this member's disk.
 pub async fn persist_high_water_mark(group: &Arc<Group>) {
     let group = group.clone();
     let vote = group.raft().metrics().borrow().vote;
@@ -140,8 +140,8 @@ pub async fn check_node_index(proposer: &Proposer, node_id: &NodeId, proof: &Com
         return;
     }
     group.history().high_water_mark.observe_index(proof.index);
-    // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon
-    // learn of the new leader.
+    // Halt only if a quorum confirms that this manager still leads. A deposed leader can be behind the nodes
+    // without any rollback, and will soon learn of the new leader.
     if proof.index > state.index
         && let Ok(Ok(Some(index))) = timeout(QUERY_TIMEOUT, proposer.read_index_local()).await
         && index < proof.index

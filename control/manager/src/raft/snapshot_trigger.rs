@@ -18,8 +18,9 @@ const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 /// Returns the max log size in bytes. The limit applies twice: to the entries after the snapshot, and to the
 /// older entries that are kept.
 ///
-/// The limit grows with the snapshot, for two reasons. A large state is not rewritten every few changes. And
-/// a slow manager can catch up from the log whenever that is cheaper than a snapshot.
+/// The limit grows with the size of the snapshot, so that a large state is not rewritten every few changes.
+/// This also lets a slow manager catch up from the log whenever the missing entries are smaller than a
+/// snapshot.
 fn byte_limit(snapshot_bytes: u64) -> u64 {
     snapshot_bytes.max(MIN_LOG_BYTE_LIMIT)
 }

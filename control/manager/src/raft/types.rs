@@ -22,7 +22,7 @@ pub struct ApplyResponse(pub Vec<Vec<u8>>);
 
 /// A member of the Raft group. Its protobuf tags are stored on disk and must never change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-#[prost(prost_path = "skep_model::wire")]
+#[prost(prost_path = "skep_model::prost_shim")]
 pub struct Member {
     /// The CN of the member's certificate. A connection to a peer with another CN is refused.
     #[prost(message, required, tag = "1")]

@@ -117,8 +117,9 @@ struct SessionClient {
     status: NodeStatus,
     commit_proof: Option<CommitProof>,
     contents: ContentCache,
-    /// The digest of the peers in the latest assignments. It is reported when a session opens. The agent is
-    /// guaranteed to have these peers, because it either applies all assignments or starts a new client.
+    /// The digest of the peer list in the latest assignments. The node reports the digest when it opens a
+    /// session. The agent is sure to have that list, because it either applies all assignments or replaces
+    /// this client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
@@ -233,7 +234,7 @@ impl SessionClient {
                     reasons.insert(address, describe_status(&status));
                 }
             }
-            // Try addresses that were discovered during this round next.
+            // If new manager addresses have become known during this round, try them next.
             for found in self.managers.addresses() {
                 if listed.insert(found.clone()) {
                     candidates.push_front(found);

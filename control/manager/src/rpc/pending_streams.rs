@@ -55,7 +55,8 @@ impl<T> Pending<T> {
             if let Ok(stream) = tokio::time::timeout(SILENCE_TIMEOUT, &mut self.receiver).await {
                 return stream.ok();
             }
-            // A missing entry means that the node's stream is just being delivered, so keep waiting.
+            // Give up unless the node has responded to another request meanwhile. Also keep waiting if this
+            // request is no longer in `waiting`, because its stream is then just being delivered.
             if let Some(waiter) = self.streams.waiting.lock().get_mut(&self.id)
                 && !std::mem::take(&mut waiter.is_node_busy)
             {

@@ -22,8 +22,8 @@ pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMes
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
     };
-    // The node's list of cached contents is valid only for the complete set of assignments. After applying
-    // that set, the node drops all unused contents, so the list is outdated.
+    // Use the node's list of cached contents only for the complete set of assignments, which comes first in a
+    // session. The node then drops all unused contents, so the list is outdated for later updates.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();

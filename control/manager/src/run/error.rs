@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use skep_common::FileError;
 
-use super::membership_change::Step;
+use super::membership_step::Step;
 use crate::ca::{AuthorityError, IdentityError};
 use crate::raft::propose::ControlError;
 use crate::raft::store::GroupError;
@@ -45,7 +45,7 @@ pub enum RunError {
     #[error("the swarm's unlock key")]
     UnlockKey(#[source] crate::ca::InvalidKey),
     #[error(transparent)]
-    Backup(#[from] skep_orchestrator::backup::BackupError),
+    Backup(#[from] skep_orchestrator::backup_file::BackupError),
     #[error(
         "a manager of this swarm still runs at {address}, and a restore would create a second swarm of the same nodes. If that manager \
          has no leader, run `docker swarm init --force-new-cluster` there: its data is newer. To go back to the backup, run \

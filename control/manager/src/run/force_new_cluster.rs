@@ -16,8 +16,8 @@ use crate::manager::Manager;
 use crate::raft::store::StoreOptions;
 
 /// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log.
-/// `listen` and `advertise`, if given, replace the stored addresses. `after_generation` is the generation
-/// that [`super::retained_store::restore_retained`] returned.
+/// `listen` and `advertise`, if given, replace the stored addresses. `after_generation` is the generation of
+/// the swarm that continued without this manager, or 0 (see [`super::retained_store::restore_retained`]).
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::root_ca;
+use skep_orchestrator::trusted_roots;
 
 use super::error::RunError;
 use super::files::{self, MemberInfo};
 use super::integrity;
-use super::membership_change::Step;
+use super::membership_step::Step;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::authority::{Authority, SigningRequest, generate_csr, node_cert_lifetime};
 use crate::ca::{Identity, UnlockKey, token};
@@ -136,8 +136,8 @@ fn first_command(
             String::new()
         },
         spec,
-        // As in Swarm, the pools are shown if the user specified them, or if the user specified no subnet
-        // size.
+        // As in Swarm, the API shows the default address pools if the user specified them, or if the user
+        // specified no subnet size.
         default_address_pools_set: !params.default_address_pools.is_empty() || params.subnet_size == 0,
         default_address_pools: params.default_address_pools,
         subnet_size: or(params.subnet_size, 24),
@@ -164,8 +164,8 @@ fn first_command(
         state: NodeState::Unknown as i32,
         max_level: params.newest_level,
         key,
-        trust_digest: root_ca::digest(&authority.root_pem),
-        issuer_digest: root_ca::digest(&authority.root_pem),
+        trust_digest: trusted_roots::digest(&authority.root_pem),
+        issuer_digest: trusted_roots::digest(&authority.root_pem),
         ..Default::default()
     };
     Change::InitCluster(

@@ -12,7 +12,7 @@ use super::error::RunError;
 use super::files::{
     MemberInfo, NODE_FILE, RAFT_DIR, clear_raft, load_member_info, make_dir, raft_dir, remove,
 };
-use super::membership_change::Step;
+use super::membership_step::Step;
 use crate::ca::identity::{CERT_FILE, ROOT_FILE, write_private};
 use crate::ca::{Identity, IdentityError, UnlockKey};
 use crate::raft::store::{KEY_FILE, LOG_FILE};
@@ -26,8 +26,8 @@ const ASSIGNMENT_CACHE_FILE: &str = "assignments.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
-/// Returns the operation that was begun but not finished, according to the marker file. An empty marker
-/// counts as a leave, because the remaining files are useless in that case.
+/// Returns the operation that was begun but not finished, according to the marker file. A marker that is
+/// empty or names no known operation counts as a leave.
 pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
@@ -132,7 +132,8 @@ pub fn load(
         Err(IdentityError::Locked { .. }) => return Err(RunError::Locked),
         Err(error) => return Err(error.into()),
     };
-    // Skip this check on a worker: it does not need any keys left over from an interrupted demotion.
+    // Only a manager needs the Raft keys. A worker may still have a key file after an interrupted demotion,
+    // but never uses it.
     if info.raft_id != 0 {
         check_keys(&raft_dir(state_dir).join(KEY_FILE), unlock)?;
     }

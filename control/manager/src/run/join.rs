@@ -15,7 +15,7 @@ use super::bootstrap_calls::{fetch_root, issue};
 use super::error::{JoinError, RunError};
 use super::files::{self, MemberInfo};
 use super::integrity;
-use super::membership_change::Step;
+use super::membership_step::Step;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::authority::generate_csr;
 use crate::ca::{Identity, token};
@@ -66,7 +66,7 @@ pub async fn join(
     integrity::prepare(state_dir, Step::Join)?;
     let newest_level = params.newest_level;
     // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A
-    // worker needs no port, so the error is checked later.
+    // failed bind is reported only once the role is known, because a worker needs no port.
     let listener = bind(listen).await;
     let clock = params.clock.clone();
     let joined = async {
@@ -210,13 +210,15 @@ async fn become_member(
     others: Managers,
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
-    // Remove the marker file before this manager can become a voter, because nothing may fail after that.
+    // Remove the marker of the unfinished join before this manager can become a voter. The removal can fail,
+    // and a voter can no longer abort its join.
     let result = match integrity::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),
     };
     if let Err(error) = result {
-        // Close all connections, so that no entry arrives between checking the log and stopping.
+        // The log shows whether this manager may already be a voter. Close all connections first, so that no
+        // entry arrives between that check and stopping the manager.
         running.gate.close();
         let may_vote = match &error {
             JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),

@@ -1,5 +1,6 @@
 //! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a
-//! manager of that swarm still responds. `control/orchestrator/src/restore.rs` changes the swarm's state.
+//! manager of that swarm still responds. `control/orchestrator/src/restored_state.rs` changes the swarm's
+//! state.
 //!
 //! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does
 //! not matter. The node becomes a member when `node.json` is written, and contacts no other node before that.
@@ -8,15 +9,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use skep_orchestrator::backup::Backup;
-use skep_orchestrator::restore::{Host, take_over};
+use skep_orchestrator::backup_file::Backup;
+use skep_orchestrator::restored_state::{Host, take_over};
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::{authorization, root_ca};
+use skep_orchestrator::{authorization, trusted_roots};
 
 use super::error::RunError;
 use super::files::{self, MemberInfo};
 use super::integrity;
-use super::membership_change::Step;
+use super::membership_step::Step;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::authority::{SigningRequest, generate_csr, issue_node_certificate};
 use crate::ca::{Identity, UnlockKey};
@@ -64,7 +65,7 @@ pub async fn restore(
 
 /// Returns the address of a node from the backup on which a manager of that swarm still responds.
 async fn find_running_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
-    let root_pem = root_ca::trusted(state.cluster.as_ref()?);
+    let root_pem = trusted_roots::trusted(state.cluster.as_ref()?);
     let addresses = state.nodes.values().filter_map(|node| {
         let default_address = || Some(SocketAddr::new(node.address.parse().ok()?, DEFAULT_MANAGER_PORT));
         node.manager_address.parse().ok().or_else(default_address)
@@ -94,7 +95,7 @@ fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState
         &request,
         clock.now_s(),
     )?;
-    let identity = Identity::from_pem(cert_pem, key_pem, root_ca::trusted(cluster));
+    let identity = Identity::from_pem(cert_pem, key_pem, trusted_roots::trusted(cluster));
     Ok((state, identity.ok_or(RunError::Certificate)?))
 }
 

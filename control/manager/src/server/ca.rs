@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::{authorization, root_ca};
+use skep_orchestrator::{authorization, trusted_roots};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -22,8 +22,8 @@ use crate::raft::propose::ControlError;
 use crate::rpc::wire::ca_server::Ca;
 use crate::rpc::wire::*;
 
-/// How long `GetRoot` waits to catch up. It must respond within the timeout of a ping (`rpc/client/ping.rs`),
-/// even without a quorum.
+/// How long `GetRoot` waits for this manager to catch up with the leader. Nodes also use `GetRoot` as a ping
+/// (`rpc/client/ping.rs`), so it must respond within the ping's timeout even without a quorum.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn signing_status(error: AuthorityError) -> Status {
@@ -98,7 +98,8 @@ impl ServerState {
 #[tonic::async_trait]
 impl Ca for ServerState {
     async fn get_root(&self, _request: Request<()>) -> Result<Response<GetRootResponse>, Status> {
-        // The rotation may have finished already, and the caller's token then names the new root.
+        // During a root rotation, catch up with the leader first. The rotation may have finished already, and
+        // the caller's join token would then name the new root.
         if self.cluster()?.root_rotation.is_some() {
             let caught_up = timeout(CATCH_UP_TIMEOUT, self.proposer.barrier()).await;
             if !matches!(caught_up, Ok(Ok(()))) {
@@ -114,9 +115,10 @@ impl Ca for ServerState {
         let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
         // Cheap checks first: anybody may call this.
         let digest = token::parse(&request.token).map_err(|_| invalid())?;
-        // A rotation's new root passes too, because this manager may not know that the rotation has finished.
+        // During a root rotation, also accept a token that names the new root, because this manager may not
+        // know yet that the rotation has finished.
         let known = self.cluster()?;
-        let roots = [known.root_ca_cert.as_str(), root_ca::signing(&known)];
+        let roots = [known.root_ca_cert.as_str(), trusted_roots::signing(&known)];
         if !roots.map(token::root_digest).contains(&digest) {
             return Err(invalid());
         }
@@ -152,8 +154,8 @@ impl Ca for ServerState {
             max_level: request.newest_level,
             key: key_request.key_digest(),
             // The node already trusts this root certificate, because it fetched it to verify the token.
-            trust_digest: root_ca::digest(&cluster.root_ca_cert),
-            issuer_digest: root_ca::digest(root_ca::signing(&cluster)),
+            trust_digest: trusted_roots::digest(&cluster.root_ca_cert),
+            issuer_digest: trusted_roots::digest(trusted_roots::signing(&cluster)),
             join_token,
             imported_role: imported_role.map(i32::from),
             ..Default::default()
@@ -173,7 +175,7 @@ impl Ca for ServerState {
         self.proposer.barrier().await.map_err(proposal_status)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
-        let root_pem = root_ca::trusted(cluster);
+        let root_pem = trusted_roots::trusted(cluster);
         let node_id = &claims.subject.node_id;
         let cert_pem = self.sign(&state, &key_request, node_id)?;
         let report = ReportNode {
@@ -182,8 +184,8 @@ impl Ca for ServerState {
                 key: key_request.key_digest(),
                 previous_key: claims.key.clone(),
             }),
-            trust_digest: Some(root_ca::digest(&root_pem)),
-            issuer_digest: Some(root_ca::digest(root_ca::signing(cluster))),
+            trust_digest: Some(trusted_roots::digest(&root_pem)),
+            issuer_digest: Some(trusted_roots::digest(trusted_roots::signing(cluster))),
             ..Default::default()
         };
         self.proposer

@@ -23,8 +23,8 @@ fn to_status(error: ControlError) -> Status {
     }
 }
 
-/// Returns a refusal if this version does not know the command. In the log, such a command would halt every
-/// manager that does not know it.
+/// Returns a refusal if this version of Skep does not know the command. If the command reached the log, it
+/// would halt every manager that does not know it.
 fn refuse_unknown(command: &[u8]) -> Option<Applied> {
     let is_known = Command::decode(command).is_ok_and(|command| command.change.is_some());
     let refused = || Rejection {
@@ -213,7 +213,8 @@ impl Control for ServerState {
 
     async fn list_images(&self, request: Request<()>) -> Result<Response<ListImagesResponse>, Status> {
         let node_id = caller(&request)?.node_id;
-        // Catch up first, because the node removes every local image that the response does not list.
+        // Catch up with the leader first, because the node removes every local image that the response does
+        // not list.
         self.proposer.barrier().await.map_err(to_status)?;
         let state = self.group.state().borrow().clone();
         let references = Vec::from_iter(local_image::assigned(&state, &node_id));

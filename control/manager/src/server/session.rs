@@ -123,7 +123,7 @@ impl Dispatcher for ServerState {
             }
             dispatcher.close(&node_id, id);
         });
-        // The welcome must come first.
+        // Send the welcome message before any log or tunnel request.
         let welcome = tokio_stream::iter(session.messages.recv().await);
         let split = move |message| {
             let messages = secret_contents::split(message, &cached);

@@ -33,9 +33,10 @@ pub struct ExposedServiceInfo {
     pub labels: Labels,
     /// The host names that appear in `labels`.
     pub hosts: BTreeMap<String, HostInfo>,
-    /// The middleware names in `labels` that must not resolve to another stack.
+    /// The middleware names in `labels` that once resolved in the service's own stack. The gateway never
+    /// looks them up in other stacks.
     pub bound_middlewares: Vec<String>,
-    /// The load balancer names in `labels` that must not resolve to another stack.
+    /// Like `bound_middlewares`, but for the names of load balancers.
     pub bound_load_balancers: Vec<String>,
     /// The tasks that accept new requests.
     pub tasks: Vec<BackendInfo>,

@@ -24,7 +24,8 @@ pub struct FloatingIpStatus {
     pub interface: String,
     pub owners: Vec<String>,
     pub epoch: u64,
-    /// The address's state at the cloud provider. `None` if no owner has an ingress hook for the provider.
+    /// The address's state at the cloud provider. `None` if none of the nodes that may hold the address runs
+    /// with `--ingress-hook`.
     pub provider: Option<ProviderInfo>,
 }
 

@@ -77,6 +77,6 @@ pub struct MoveRow {
     pub is_relayed: bool,
     /// The downtime: from the end of the old tasks until the new tasks could start.
     pub pause_ms: i64,
-    /// The tasks that have not restarted yet since the move was decided, each with its state.
+    /// The tasks that have not run again since the move succeeded or failed, each with its state.
     pub starting: Vec<String>,
 }

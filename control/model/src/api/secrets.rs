@@ -1,5 +1,5 @@
-//! Types for `/skep/secrets/NAME` and `/skep/configs/NAME`. The field names have the style of Docker's API for
-//! these objects.
+//! Types for `/skep/secrets/NAME` and `/skep/configs/NAME`. The field names have the style of Docker's API
+//! for these objects.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

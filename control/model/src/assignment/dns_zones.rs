@@ -17,7 +17,7 @@ pub struct ZoneAssignment {
 /// What a node needs to serve a service's records in the DNS zones, in addition to the service's
 /// [`crate::PublishedServiceAssignment`].
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ServiceDnsAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,

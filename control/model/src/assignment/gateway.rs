@@ -12,7 +12,7 @@ use crate::json::Labels;
 
 /// The gateway's own service, whose labels are the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct GatewayAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -25,7 +25,7 @@ pub struct GatewayAssignment {
 
 /// A service with labels for the gateway.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ExposedServiceAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -48,17 +48,18 @@ pub struct ExposedServiceAssignment {
     /// How to reach the tasks, if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
     pub on_host: Option<HostNetworkBackends>,
-    /// The middleware names in `labels` that the gateway must not look up in other stacks.
+    /// The middleware names in `labels` that once resolved in the service's own stack. The gateway never
+    /// looks them up in other stacks.
     #[prost(string, repeated, tag = "8")]
     pub bound_middlewares: Vec<String>,
-    /// The load balancer names in `labels` that the gateway must not look up in other stacks.
+    /// Like `bound_middlewares`, but for the names of load balancers.
     #[prost(string, repeated, tag = "9")]
     pub bound_load_balancers: Vec<String>,
 }
 
 /// The services or containers that a host name in a label resolves to.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct HostResolution {
     /// The network on which the gateway reaches the services or containers with this name.
     #[prost(message, required, tag = "1")]
@@ -87,7 +88,7 @@ pub struct HostNetworkBackends {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct HostTask {
     #[prost(message, required, tag = "1")]
     pub task_id: TaskId,
@@ -101,7 +102,7 @@ pub struct HostTask {
 /// A certificate with its key. Like secrets, it is never written to disk on a node.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CertificateAssignment {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,
@@ -126,7 +127,7 @@ impl fmt::Debug for CertificateAssignment {
 
 /// The gateway's response to an ACME challenge for a domain.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ChallengeAssignment {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,

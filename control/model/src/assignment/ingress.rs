@@ -13,7 +13,7 @@ use crate::object::RowsSpec;
 use crate::spec::PortConfig;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct PublishedServiceAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -46,7 +46,7 @@ pub struct PublishedServiceAssignment {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct PublishedTask {
     #[prost(message, required, tag = "1")]
     pub task_id: TaskId,
@@ -83,7 +83,7 @@ impl StringEnum for IngressMode {
 /// A floating IP, with the nodes that may hold it (owners) and the nodes that grant its lease (observers).
 /// The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct FloatingIpAssignment {
     #[prost(message, required, tag = "1")]
     pub id: FloatingIpId,
@@ -107,8 +107,8 @@ pub struct FloatingIpAssignment {
     /// Whether the address is reserved for the services that request it by label.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
-    /// The address's state at the cloud provider, as reported by each owner that has an ingress hook. Keyed
-    /// by node index. Empty if ARP alone moves the address.
+    /// The address's state at the cloud provider, by node index. Each owner that runs with `--ingress-hook`
+    /// reports a state. Empty if no provider is involved, and ARP alone moves the address.
     #[prost(btree_map = "uint32, message", tag = "9")]
     pub provider: BTreeMap<u32, ProviderStatus>,
 }

@@ -7,13 +7,13 @@ use prost::Message;
 use crate::address::Address;
 use crate::id::{AttachmentId, NetworkId, ServiceId};
 use crate::json::Labels;
-use crate::network::IpamConfig;
+use crate::network_spec::IpamConfig;
 use crate::object::{Network, NetworkAttachment};
 use crate::policy::WorkloadAssignment;
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct NetworkAssignment {
     #[prost(message, required, tag = "1")]
     pub network_id: NetworkId,
@@ -88,7 +88,7 @@ impl NetworkAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ServiceAssignment {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -107,7 +107,7 @@ pub struct ServiceAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct EndpointAssignment {
     /// The id of the task or attachment.
     #[prost(string, tag = "1")]
@@ -142,7 +142,7 @@ pub struct EndpointAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct AttachmentAssignment {
     #[prost(message, required, tag = "1")]
     pub id: AttachmentId,

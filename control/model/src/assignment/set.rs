@@ -46,9 +46,9 @@ pub struct AssignmentsMessage {
     /// session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the node keeps its cached peers. If set, the changes of this COMPLETE message apply to
-    /// [`Assignments::cached_peers`] instead of an empty set. The leader sets this flag if it recognized the
-    /// node's digest.
+    /// Whether the node reuses the peers that it already has. If set, the node applies the changes of this
+    /// COMPLETE message to [`Assignments::cached_peers`] instead of an empty set. The leader sets this flag
+    /// if it knows the peers that match the `peers_digest` that the node sent when it opened the session.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -72,7 +72,7 @@ macro_rules! items {
         /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs
         /// that its tasks use, the networks that it hosts, and the data that every node needs.
         #[derive(Clone, PartialEq, Message)]
-        #[prost(prost_path = "crate::wire")]
+        #[prost(prost_path = "crate::prost_shim")]
         #[prost(skip_debug)]
         pub struct Assignments {
             /// The swarm-wide settings. Absent until the node has received its first set.
@@ -231,9 +231,9 @@ impl AssignmentChanges {
             .all(|(_, assignments, encoded)| assignments.is_none() && encoded.is_empty())
     }
 
-    /// Returns the protobuf tag, the set and the pre-encoded bytes, for `put` and for `removed`. An empty set
-    /// is returned as `None` and is not encoded, because encoding it would make prost build a default value
-    /// of every assignment type.
+    /// Returns one tuple for `put` and one for `removed`: the protobuf tag, the set, and its pre-encoded
+    /// entries. An empty set is returned as `None`, so that it is not encoded. Encoding even an empty set is
+    /// slow, because prost builds a default value of every assignment type.
     fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),

@@ -10,7 +10,7 @@ use crate::manager_roster::ManagerId;
 use crate::object::TunnelKey;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct SwarmAssignment {
     #[prost(message, required, tag = "1")]
     pub cluster_id: ClusterId,
@@ -77,7 +77,7 @@ pub struct MetricsAssignment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct PeerAssignment {
     #[prost(message, required, tag = "1")]
     pub node_id: NodeId,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 
 use crate::address::Address;
-use crate::container::Driver;
+use crate::container_spec::Driver;
 use crate::copy_on_write::Shared;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::object::{NetworkAttachment, TaskState};
@@ -14,7 +14,7 @@ use crate::spec::{Annotations, GenericResource, PortConfig, TaskSpec};
 use crate::time::Nanos;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct TaskAssignment {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -77,8 +77,8 @@ impl TaskAssignment {
         dns.is_some_and(|dns| !dns.nameservers.is_empty()) || self.has_node_local_network()
     }
 
-    /// Whether the task's DNS queries must follow the container's own routes, because it may run a VPN. False
-    /// if the service had egress rules when the task was created.
+    /// Whether the task's DNS queries must follow the container's own routes. This is true for a container
+    /// with `NET_ADMIN`, which may run a VPN, unless the service had egress rules when the task was created.
     pub fn routes_own_dns(&self) -> bool {
         self.spec.container.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }
@@ -116,7 +116,7 @@ impl TaskAssignment {
 
 /// A task that has ended and is still in the swarm's history. The node keeps the task's container and log.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct EndedTaskAssignment {
     #[prost(message, required, tag = "1")]
     pub task_id: TaskId,

@@ -2,14 +2,14 @@
 
 use prost::Message;
 
-use crate::cluster::ClusterSpec;
+use crate::cluster_spec::ClusterSpec;
 use crate::id::{NetworkId, NodeId};
 use crate::object::{Cluster, Node, RootRotation};
 
 /// The first command in a swarm's Raft log. Creates the swarm's record, the first node and the ingress
 /// network.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct InitCluster {
     /// The swarm's record. `apply` fills in `meta`.
     #[prost(message, required, tag = "1")]
@@ -48,7 +48,7 @@ pub struct UpdateCluster {
 
 /// Makes one manager the only manager. All other managers become workers.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ForceNewCluster {
     #[prost(message, required, tag = "1")]
     pub node_id: NodeId,
@@ -59,8 +59,8 @@ pub struct ForceNewCluster {
     /// entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub commit_proof_key: Vec<u8>,
-    /// The new generation must be higher than this value. If the swarm has already continued without this
-    /// manager, this is the generation of that swarm.
+    /// The new [`Cluster::generation`] must be higher than this value. If the other managers have already
+    /// continued the swarm without this manager, the value is their generation. Otherwise it is 0.
     #[prost(uint64, tag = "4")]
     pub after_generation: u64,
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::id::{AttachmentId, NetworkId, NodeId};
-use crate::network::NetworkSpec;
+use crate::network_spec::NetworkSpec;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateNetwork {
     #[prost(message, required, tag = "1")]
     pub id: NetworkId,
@@ -17,7 +17,7 @@ pub struct CreateNetwork {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveNetwork {
     #[prost(message, required, tag = "1")]
     pub id: NetworkId,
@@ -26,7 +26,7 @@ pub struct RemoveNetwork {
 /// Attaches a plain container to a network. `apply` allocates the address, and returns it in
 /// [`crate::Applied::address`].
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateAttachment {
     #[prost(message, required, tag = "1")]
     pub id: AttachmentId,
@@ -53,7 +53,7 @@ pub struct CreateAttachment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct UpdateAttachment {
     #[prost(message, required, tag = "1")]
     pub id: AttachmentId,

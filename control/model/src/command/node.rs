@@ -16,7 +16,7 @@ pub struct CreateNode {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct UpdateNode {
     #[prost(message, required, tag = "1")]
     pub id: NodeId,
@@ -29,7 +29,7 @@ pub struct UpdateNode {
 /// Updates a node with what the leader observed or the node reported. Absent fields stay unchanged. The
 /// node's version increases only if a value changes.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportNode {
     #[prost(message, required, tag = "1")]
     pub id: NodeId,
@@ -76,7 +76,7 @@ pub struct RenewedKeys {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveNode {
     #[prost(message, required, tag = "1")]
     pub id: NodeId,

@@ -7,7 +7,7 @@ use crate::object::{Service, Task};
 use crate::spec::ServiceSpec;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateService {
     #[prost(message, required, tag = "1")]
     pub id: ServiceId,
@@ -31,7 +31,7 @@ pub struct ImportService {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct UpdateService {
     #[prost(message, required, tag = "1")]
     pub id: ServiceId,
@@ -45,7 +45,7 @@ pub struct UpdateService {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct RemoveService {
     #[prost(message, required, tag = "1")]
     pub id: ServiceId,

@@ -24,7 +24,7 @@ pub struct TaskStep {
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub enum TaskAction {
     /// Creates a task. `apply` allocates its addresses. If a network is full, the task stays NEW and shows
     /// the reason.
@@ -56,14 +56,14 @@ pub enum TaskAction {
     Run(RunService),
     #[prost(message, tag = "20")]
     Move(AdvanceMove),
-    /// Recovers the volume with this id, whose data has vanished. Increases the volume's generation, the
-    /// counter that says which data is valid.
+    /// Recovers the volume with this id, whose data has vanished. Increases
+    /// [`crate::VolumeRecord::generation`], so that older copies of the data are no longer valid.
     #[prost(string, tag = "21")]
     RecoverVolume(VolumeId),
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct CreateTask {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -95,7 +95,7 @@ pub struct CreateTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct AssignTask {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -107,7 +107,7 @@ pub struct AssignTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct SetDesiredState {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -117,7 +117,7 @@ pub struct SetDesiredState {
 
 /// Connects a running gateway task to some networks, and disconnects it from others.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ConnectTask {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -128,7 +128,7 @@ pub struct ConnectTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ExplainTask {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -137,7 +137,7 @@ pub struct ExplainTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct SetUpdateStatus {
     #[prost(message, required, tag = "1")]
     pub service_id: ServiceId,
@@ -156,7 +156,7 @@ pub struct SetUpdateStatus {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct ReportTasks {
     /// The reporting node. Reports about tasks of other nodes are ignored.
     #[prost(message, required, tag = "1")]
@@ -166,7 +166,7 @@ pub struct ReportTasks {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct TaskReport {
     #[prost(message, required, tag = "1")]
     pub task_id: TaskId,

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::Meta;
-use crate::cluster::ClusterSpec;
+use crate::cluster_spec::ClusterSpec;
 use crate::id::ClusterId;
 use crate::join_token::JoinToken;
 use crate::probe_key::ProbeKeyRotation;
@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 
 /// The record of the swarm itself.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Cluster {
     #[prost(message, required, tag = "1")]
     pub id: ClusterId,

@@ -7,10 +7,10 @@ use prost::Message;
 use super::Meta;
 use crate::address::Address;
 use crate::id::{AttachmentId, NetworkId, NodeId};
-use crate::network::{IpamConfig, NetworkSpec};
+use crate::network_spec::{IpamConfig, NetworkSpec};
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Network {
     #[prost(message, required, tag = "1")]
     pub id: NetworkId,
@@ -26,7 +26,7 @@ pub struct Network {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct NetworkAttachment {
     #[prost(message, required, tag = "1")]
     pub network_id: NetworkId,
@@ -40,7 +40,7 @@ pub struct NetworkAttachment {
 /// The attachment of a plain container (`docker run --network`) to an attachable network. It lasts until the
 /// container is removed.
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Attachment {
     #[prost(message, required, tag = "1")]
     pub id: AttachmentId,

@@ -11,7 +11,7 @@ use crate::spec::{GenericResource, NodeSpec, Platform, Role};
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Node {
     /// The node's id, which is also the CN of its certificate.
     #[prost(message, required, tag = "1")]
@@ -52,7 +52,8 @@ pub struct Node {
     /// The highest feature level that the node's version of Skep supports.
     #[prost(uint32, tag = "15")]
     pub max_level: u32,
-    /// The Raft index of the last change that a user requested.
+    /// The Raft index of the last change that a user made to the node. A client's update is checked against
+    /// this index, so the swarm's own later writes cause no version conflict.
     #[prost(uint64, tag = "16")]
     pub user_version: u64,
     /// SHA-256 of the public key in the node's latest certificate.
@@ -146,8 +147,8 @@ pub struct NodeDescription {
     /// avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
-    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook for
-    /// the provider.
+    /// The state of the node's floating IPs at the cloud provider. Absent unless the node runs with
+    /// `--ingress-hook`.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
     /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty

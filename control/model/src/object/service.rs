@@ -7,12 +7,12 @@ use crate::address::Address;
 use crate::cron::CronStatus;
 use crate::id::{NetworkId, ServiceId};
 use crate::imported_service::ServiceImport;
+use crate::rolling_update::UpdateProgress;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
-use crate::update::UpdateProgress;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Service {
     #[prost(message, required, tag = "1")]
     pub id: ServiceId,
@@ -45,7 +45,8 @@ pub struct Service {
     /// The job's status. Absent unless the service is a job.
     #[prost(message, optional, tag = "11")]
     pub job: Option<JobStatus>,
-    /// The Raft index of the last change that a user requested.
+    /// The Raft index of the last change that a user made to the service. A client's update is checked
+    /// against this index, so the swarm's own later writes cause no version conflict.
     #[prost(uint64, tag = "12")]
     pub user_version: u64,
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
@@ -116,7 +117,7 @@ pub struct RowsSpec {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct VirtualIp {
     #[prost(message, required, tag = "1")]
     pub network_id: NetworkId,

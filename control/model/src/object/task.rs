@@ -3,7 +3,7 @@
 use prost::{Enumeration, Message};
 
 use super::{Meta, NetworkAttachment};
-use crate::container::Driver;
+use crate::container_spec::Driver;
 use crate::copy_on_write::Shared;
 use crate::id::{NodeId, ServiceId, TaskId};
 use crate::json::StringEnum;
@@ -11,7 +11,7 @@ use crate::spec::{Annotations, EndpointSpec, GenericResource, PortConfig, TaskSp
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct Task {
     #[prost(message, required, tag = "1")]
     pub id: TaskId,
@@ -79,8 +79,8 @@ pub struct Task {
     /// The node's generic resources that the scheduler assigned to the task.
     #[prost(message, repeated, tag = "22")]
     pub generic: Vec<GenericResource>,
-    /// The state that the task had when the constraint enforcer rejected it. 0 if the task was not rejected,
-    /// or once its node reports that the task has ended.
+    /// If the leader evicted the task because its node no longer fits it, the task's state just before the
+    /// eviction. 0 if the task was not evicted. Reset to 0 when the node reports that the task has ended.
     #[prost(int32, tag = "23")]
     pub evicted_from: i32,
     /// The id of the node that stores the local volumes of the task's slot. Empty if there are no such
@@ -97,7 +97,8 @@ pub struct Task {
     /// assigned. `None` for all other tasks.
     #[prost(int64, optional, tag = "35")]
     pub startup_until: Option<Timestamp>,
-    /// Whether the task's data was moved from the node where the task ran to `volume_node`.
+    /// Whether the task's data has moved since the task ran. If so, the data is on `volume_node`, not on
+    /// `node_id`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
     /// Whether the task's volumes store their data outside the node (on NFS, for example), although they look

@@ -13,7 +13,7 @@ use crate::json::is_empty;
 
 /// A service's use of a secret or config.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[prost(prost_path = "crate::wire")]
+#[prost(prost_path = "crate::prost_shim")]
 pub struct SecretOrConfigReference {
     #[prost(message, required, tag = "1")]
     pub id: SecretOrConfigId,

@@ -12,8 +12,8 @@ use crate::cron::swarm_labels;
 use crate::errors::failed_precondition;
 use crate::ipam::{FIRST_VNI, ingress_subnet};
 use crate::network::allow_list;
-use crate::root_ca;
 use crate::state::ClusterState;
+use crate::trusted_roots;
 
 /// The name that the API shows for the ingress network.
 const INGRESS_NETWORK_NAME: &str = "ingress";
@@ -107,7 +107,7 @@ pub fn finish_rotation(state: &mut ClusterState, at: ApplyContext, c: &FinishRoo
     let Some(rotation) = rotation.filter(|r| r.ca_cert == c.ca_cert) else {
         return Err(failed_precondition("no rotation to this root is under way"));
     };
-    let issuer = root_ca::digest(&rotation.ca_cert);
+    let issuer = trusted_roots::digest(&rotation.ca_cert);
     if let Some(node) = state.nodes.values().find(|n| n.issuer_digest != issuer) {
         return Err(failed_precondition(format!(
             "node {} has no certificate of the new root yet",

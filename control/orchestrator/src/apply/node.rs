@@ -138,8 +138,9 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
 /// Makes the named node the only manager. The other managers become workers, and renew their certificates if
 /// they come back.
 ///
-/// The swarm also gets a new generation number. If the state is old, it may not list some later managers. The
-/// new generation invalidates their certificates.
+/// The swarm also gets a new generation number, which invalidates the certificates of earlier managers.
+/// Demotion alone is not enough: if this state is old, it does not list the managers that joined after it was
+/// saved.
 pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNewCluster) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
@@ -152,8 +153,8 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         let cluster = Arc::make_mut(cluster);
         cluster.commit_proof_key.clone_from(&c.commit_proof_key);
         cluster.restored = Some(restored);
-        // The new generation is based on the current time, so it also exceeds the generation of any newer
-        // state that was lost.
+        // This state may be old, and the lost managers may have reached a higher generation since it was
+        // saved. Using the current time as the new generation puts it above theirs too.
         let now_seconds = u64::try_from(at.now / SECOND).unwrap_or(0);
         cluster.generation = now_seconds.max(cluster.generation.max(c.after_generation) + 1);
         at.touch(&mut cluster.meta);
@@ -164,7 +165,7 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         }
         let node = Arc::make_mut(record);
         if node.id == c.node_id {
-            // The log may end with an unfinished demotion of this node.
+            // Set the role explicitly, because the log may end with an unfinished demotion of this node.
             node.spec.role = Role::Manager as i32;
             node.manager_address.clone_from(&c.manager_address);
         } else {

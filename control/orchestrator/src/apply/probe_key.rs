@@ -33,8 +33,9 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
     cluster.probe_key_rotation = match cluster.probe_key_rotation.take() {
         // No node signs with the old key any more.
         Some(rotation) if rotation.is_new_key_active => None,
-        // No node signs with the new key yet. A node that has left in the meantime may know the new key, so
-        // that key is replaced too.
+        // A node that knows the keys has left, so start a rotation with a fresh key. If a rotation has
+        // already begun, its new key is discarded: no node signs with it yet, and the departed node may know
+        // it.
         _ if cluster.is_probe_key_exposed => {
             cluster.is_probe_key_exposed = false;
             Some(ProbeKeyRotation {

@@ -153,9 +153,10 @@ fn quarantine_vips(state: &mut ClusterState, at: ApplyContext, old: &Service, ne
     }
 }
 
-/// Returns the service rolled back to its previous spec, with the update status of `next`. The failed spec is
-/// dropped, so no later rollback restores it. If the rollback is impossible, for example because a network
-/// was removed, the update is paused instead.
+/// Rolls a service back after a failed update. `old` is the stored service, and `next` is the same service
+/// with its new update status. The failed spec is dropped, so no later rollback restores it. If the rollback
+/// is impossible, for example because a network was removed, the returned service has a paused update
+/// instead.
 pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone();
     let spec = spec.ok_or_else(|| failed_precondition("no previous spec is available"));
@@ -211,7 +212,8 @@ fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     }
 }
 
-/// Checks a spec against the swarm's state. `old` is the service that gets the spec, unless it is new.
+/// Checks a spec against the swarm's state. `old` is the service that is being updated, or `None` for a new
+/// service.
 fn check_spec(state: &ClusterState, spec: &ServiceSpec, old: Option<&Service>) -> Result<(), Rejection> {
     let id = old.map_or(ServiceId::NONE, |old| &old.id);
     cron::check_service(state, spec)?;
@@ -309,7 +311,7 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
         ..existing.clone()
     };
     let mut ports = requested.to_vec();
-    // Existing ports go first, so that a new port cannot take one of their numbers.
+    // First give existing ports their previous numbers, so that a new port cannot take one of those numbers.
     for port in ports.iter_mut().filter(needs_number) {
         let previous = service.ports.iter().find(|existing| {
             without_published_port(existing) == *port

@@ -102,7 +102,8 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
                 volume_moves::advance(state, at, step);
-                // The move may have changed which node has a slot's data, so drop the cached lookup tables.
+                // The volume move may have changed which node has a slot's data, so drop the cached lookup
+                // tables.
                 context = None;
             }
             TaskAction::RecoverVolume(id) => bind::recover_volume(state, at, id),

@@ -44,7 +44,8 @@ pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupR
     }
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {
-            // New credentials may fix the failure, so retry backups without delay.
+            // The repository's new credentials may fix whatever made the last backup fail, so retry without
+            // delay.
             record.backup_failed_at = None;
             if old.is_none() {
                 forget_backups(record);

@@ -147,7 +147,8 @@ fn fail(state: &mut ClusterState, at: ApplyContext, id: &MoveId, error: &str) {
         return;
     };
     let volume_move = Arc::make_mut(volume_move);
-    // The source has nothing to clean up. The same holds for the target if the move never started.
+    // After a failed move, the source has nothing to clean up. The target must remove its copy, unless the
+    // move never started.
     volume_move.source.is_done = true;
     volume_move.target.is_done = volume_move.phase() == MovePhase::Waiting;
     volume_move.source.error.clear();

@@ -1,6 +1,6 @@
-//! Stores volume replications, leases, and the nodes' reports. `volume/replication.rs` has the rules. This
-//! module checks again that no lease gets a new epoch during its failover, and that no automatic failover
-//! starts before the lease is revoked.
+//! Stores volume replications, leases, and the nodes' reports. `volume/replication.rs` has the rules, and
+//! this module rechecks two of them. A lease gets no new epoch (version of its terms) during its failover. An
+//! automatic failover starts only after the lease is revoked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -101,7 +101,8 @@ fn put_replication(state: &mut ClusterState, at: ApplyContext, requested: &Volum
         created_at: at.now,
         ..VolumeReplication::default()
     };
-    // A move may have removed the replication after the leader made its plan.
+    // Do not create the replication if one of its volumes has moved away from the source node since the
+    // leader made its plan.
     let has_left = |name: &String| {
         local_volumes::record(state, &requested.from, name).is_none()
             && local_volumes::named(state, name).any(|record| record.previous_nodes.contains(&requested.from))
@@ -200,10 +201,12 @@ fn update_recovery_points(replication: &mut VolumeReplication) {
     }
 }
 
-/// Stores a report from the lease's node or from a witness. A report for another epoch is ignored.
+/// Stores a report from the lease's node or from one of its witnesses, the nodes that renew the lease. A
+/// report for another epoch (version of the lease) is ignored.
 pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease) -> ApplyResult {
     if c.is_expiring {
-        // Remove the expiring lease. No standby can then take over, so the node unfreezes its tasks. The
+        // The node reports that its lease is expiring. Remove the lease, unless a failover has begun. Without
+        // the lease no standby can take over automatically, so the node can safely unfreeze its tasks. The
         // leader offers a new lease afterwards.
         let may_end = |lease: &Arc<VolumeLease>| {
             let is_free = !lease.is_lost

@@ -1,5 +1,5 @@
-//! Defines which objects each assignment depends on, so that `catalog.rs` rebuilds only the assignments that
-//! a change can affect.
+//! Defines which objects each assignment depends on, so that `incremental_cache.rs` rebuilds only the
+//! assignments that a change can affect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

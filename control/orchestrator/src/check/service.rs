@@ -13,7 +13,7 @@ use skep_model::*;
 use super::container;
 use crate::errors::{invalid, refuse};
 use crate::state::{is_job, networks_of};
-use crate::{constraint, cron, devices, labels, secret_config, template};
+use crate::{constraint, cron, device_label, labels, secret_config, template};
 
 /// The smallest CPU limit or reservation, in billionths of a CPU.
 const MIN_NANO_CPUS: i64 = 1_000_000;
@@ -184,7 +184,7 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))
-        .chain(devices::warning(spec))
+        .chain(device_label::warning(spec))
         .chain(labels::warnings(labels::service_entries(spec)))
         .chain(labels::traefik_warning(spec))
         .collect()

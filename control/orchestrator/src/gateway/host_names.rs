@@ -138,8 +138,8 @@ impl<'a> HostIndex<'a> {
         })
     }
 
-    /// Resolves a name that was not found on the networks of `service`, and that is bound to its stack
-    /// (`name_bindings.rs`). Returns `None` if the name is not bound.
+    /// Resolves a name that was not found on the networks of `service`. Returns `None` unless the name is
+    /// bound, which means that it may resolve only in the service's own stack (`name_bindings.rs`).
     fn find_bound(
         &self,
         name: &str,
@@ -216,9 +216,10 @@ impl<'a> HostIndex<'a> {
         )
     }
 
-    /// Returns an error entry if the name exists only on networks that the service `requester` may not use,
-    /// so that the gateway does not resolve the name. For a name with a dot, only networks that the gateway
-    /// has joined are searched. If none of them has the name, external DNS resolves it.
+    /// Looks for a name on the networks that the service `requester` is not on. If the name exists there,
+    /// returns an error entry, so that the gateway does not try to resolve the name itself. For a name with a
+    /// dot, only the networks that the gateway has joined are searched. Returns `None` if the name is not
+    /// found, which leaves it to external DNS.
     fn find_on_other_networks(&self, name: &str, requester: &str) -> Option<HostResolution> {
         name_splits(name).into_iter().find_map(|(bare, network)| {
             let mut by_network = self.names().get(bare)?.iter();

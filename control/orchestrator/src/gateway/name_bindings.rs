@@ -27,7 +27,8 @@ pub fn update(state: &mut ClusterState, id: &ServiceId) {
     };
     let mut affected = BTreeSet::from([id.clone()]);
     if is_gateway(&changed.spec) {
-        // The gateway's settings decide which definitions take effect, so all services are affected.
+        // The gateway's settings decide which services' route labels take effect. So a change to the gateway
+        // may change the bindings of any service.
         affected.extend(state.services.keys().cloned());
     }
     for key in defined_keys(&changed.spec) {

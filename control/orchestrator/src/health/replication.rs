@@ -4,7 +4,7 @@
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
-use crate::duration::format_age;
+use crate::duration_format::format_age;
 use crate::state::ClusterState;
 use crate::volume::replication::labels::{self, FAILOVER, NODES};
 use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, stall_reason};

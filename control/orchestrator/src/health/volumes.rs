@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
-use crate::duration::format_age;
+use crate::duration_format::format_age;
 use crate::state::{By, ClusterState};
-use crate::volume_data::records::decision::Reason;
 use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::start_decision::Reason;
 use crate::volume_data::records::{candidates, lookup, placement};
 
 /// An automatic restore is reported for this long, unless an operator confirms it.

@@ -79,7 +79,8 @@ impl NetworkAddresses {
                 .collect(),
             ..NetworkAddresses::default()
         };
-        // Add the quarantined addresses last, because one that has already been reused must count as in use.
+        // Add the quarantined addresses after the addresses in use. A quarantined address that has already
+        // been reused then stays marked as in use.
         for (address, entry) in state
             .quarantined
             .in_network(network_id)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 
-use super::networks::parse_networks;
+use super::ip_networks::parse_networks;
 use crate::gateway;
 
 /// The value that allows nothing.

@@ -95,8 +95,8 @@ pub const LABELS: &[Label] = &[
         "Which nodes may [be the standby](../guides/volume-replication.md#choose-the-standby-nodes)"),
     label("skep.volume.replication-pause", &[Service], Duration("1ms", "10m"), &[], "`1s`",
         "How long a sync may [freeze the task](volume-operations.md#how-data-is-copied)"),
-    // Tasks freeze 10 s before a failover. The minimum of 20 s leaves an agent time to restart before its
-    // tasks freeze.
+    // The source node freezes its tasks 10 s before a failover. The minimum of 20 s thus leaves its agent 10
+    // s to restart without a freeze.
     label("skep.volume.failover", &[Service], Duration("20s", "24h"), &["never"], "`never`",
         "When the standby [takes over automatically](../guides/volume-replication.md#automatic-failover)"),
     label("skep.cron.schedule", &[Service], Schedule, &[], "the service runs at once",

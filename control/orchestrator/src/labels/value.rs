@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use skep_model::{Nanos, duration, parse_ip};
 
-use super::networks::parse_networks;
+use super::ip_networks::parse_networks;
 use super::policy_rules;
 use crate::cron_schedule::{Schedule, find_zone};
-use crate::{constraint, devices};
+use crate::{constraint, device_label};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Type {
@@ -53,7 +53,7 @@ impl Type {
             Type::EgressRules => return policy_rules::parse_egress(text).map(drop),
             Type::ServiceNames => return policy_rules::check_service_names(text),
             Type::Constraints => return constraint::parse_list(text).map(drop),
-            Type::Devices => return devices::parse(text).map(drop),
+            Type::Devices => return device_label::parse(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),
             Type::TimeZone => return find_zone(text).map(drop),
             Type::Text => true,

@@ -8,16 +8,16 @@ use skep_model::{NodeId, Task};
 
 use crate::state::ClusterState;
 
-/// Each node tests this many preceding nodes and this many following nodes, in the order of node indexes. It
-/// also tests all managers.
+/// Each node tests its connectivity to this many preceding nodes and this many following nodes, in the order
+/// of node indexes. It also tests its connectivity to all managers.
 const NEIGHBOURS_PER_SIDE: usize = 10;
 
 pub const CUT_OFF_WARNING: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
 pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect shows why)";
 
-/// Returns the nodes that the node with index `local` tests. A worker tests its neighbours and all managers.
-/// A manager tests all nodes. If A tests B, then B also tests A.
+/// Returns the nodes to which the node with index `local` tests its connectivity. A worker tests its
+/// neighbours in index order and all managers. A manager tests all nodes. If A tests B, then B also tests A.
 pub fn test_peers(local: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut peers: BTreeSet<u32> = if managers.contains(&local) {
         nodes.clone()
@@ -78,7 +78,7 @@ pub fn cut_off_changes(
     changes.collect()
 }
 
-/// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few
+/// Whether connectivity tests fail between the node and most of its `peers`. Returns `None` if too few
 /// results are known.
 fn is_cut_off(node: u32, peers: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
     let reports_unreachable =

@@ -4,12 +4,13 @@
 use ipnet::IpNet;
 use skep_model::*;
 
-use super::affinity::TRUSTED_IPS_LABEL;
+use super::client_affinity::TRUSTED_IPS_LABEL;
 use super::container_routers::overlaps;
 use crate::state::{ClusterState, node_name};
 use crate::{gateway, labels};
 
-/// The max number of bans. The map `DENIED` of the data plane must hold twice as many.
+/// The max number of bans. The eBPF map `DENIED` must hold twice as many, because nodes write new bans before
+/// they remove old ones.
 pub const MAX_BANS: usize = 200_000;
 
 /// Parses an address or a network.

@@ -134,7 +134,8 @@ fn is_audited(spec: &ServiceSpec) -> bool {
     labels::flag(&spec.labels, AUDIT_LABEL) == Some(true)
 }
 
-/// A service's workload without the egress rules, for nodes that do not run its tasks.
+/// A service's name, stack and ingress rules, for nodes that do not run its tasks. These nodes get no egress
+/// rules.
 pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     WorkloadAssignment {
         name: spec.name.clone(),
@@ -147,7 +148,7 @@ pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     }
 }
 
-/// A service's workload for the nodes that run its tasks.
+/// A service's name, stack, ingress rules and egress rules, for the nodes that run its tasks.
 pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     WorkloadAssignment {
         egress: spec.labels.get(EGRESS_LABEL).cloned(),
@@ -155,7 +156,7 @@ pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     }
 }
 
-/// A plain container's workload. The container has no rules, but rules can name it.
+/// A plain container's identity for network policy. The container has no rules, but rules can name it.
 pub fn container_workload(attachment: &Attachment) -> WorkloadAssignment {
     WorkloadAssignment {
         name: attachment

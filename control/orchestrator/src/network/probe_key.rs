@@ -15,8 +15,9 @@ use skep_model::*;
 
 use crate::state::ClusterState;
 
-/// Returns the [`RotateProbeKey::finished_step`] value for the next step of the key rotation. Returns `None`
-/// if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the
+/// Checks whether the next step of the key rotation is due. If so, returns the Raft index of the previous
+/// step, or 0 before the first step ([`RotateProbeKey::finished_step`]). Returns `None` if no step is needed,
+/// or if some node has not applied the previous step. `applied` maps the id of each connected node to the
 /// Raft index that the node has applied.
 pub fn next_step(state: &ClusterState, applied: &BTreeMap<NodeId, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;

@@ -46,7 +46,7 @@ pub fn rank(state: &ClusterState) -> Vec<FloatingIpRank> {
         .collect();
     rankings.sort_by_key(|r| r.address.index);
     let primaries = spread(&rankings);
-    // The number of addresses that have each pair of first and second owner.
+    // For each pair of nodes, the number of addresses whose failover order begins with that pair.
     let mut secondary_counts: BTreeMap<(u32, u32), usize> = BTreeMap::new();
     for (ranking, first) in rankings.iter_mut().zip(&primaries) {
         ranking.keep_owners(*first);
@@ -141,8 +141,8 @@ impl Ranking<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that are eligible for
-    /// first place come before the others.
+    /// Starts the new failover order with `first`, and appends the nodes of the old order. Nodes that are
+    /// eligible for first place come before the others.
     fn keep_owners(&mut self, first: Option<u32>) {
         let previous = self.address.owners.iter().copied();
         let (preferred, others): (Vec<u32>, Vec<u32>) = previous
@@ -151,9 +151,9 @@ impl Ranking<'_> {
         self.owners = first.into_iter().chain(preferred).chain(others).collect();
     }
 
-    /// Appends the remaining candidates to the ranking. Nodes that are eligible for first place come before
-    /// the others. If possible, addresses with the same first owner get different second owners, so that they
-    /// fail over to different nodes.
+    /// Appends the remaining candidates to the failover order. Nodes that are eligible for first place come
+    /// before the others. If possible, addresses with the same first node get different second nodes, so that
+    /// they fail over to different nodes.
     fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;

@@ -11,13 +11,13 @@ use skep_model::*;
 
 use super::round::{Round, Services, Slots};
 use super::update;
-use crate::failure_tracker::FailureTracker;
 use crate::placement_labels;
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::node_loads::Loads;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
+use crate::task_failures::FailureTracker;
 
 /// Rebalancing of a service pauses for this long after a moved task has failed.
 const FAILURE_BACKOFF: Nanos = 600 * SECOND;
@@ -121,7 +121,8 @@ fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a 
             *fits |= has_capacity;
         }
     }
-    // The key starts with the depth, so that the search below finds the highest uneven level first.
+    // The map's key starts with the depth in the tree, so that the search below finds the uneven branch
+    // closest to the root.
     let mut parents: BTreeMap<(usize, &[&str]), Branch> = BTreeMap::new();
     for (path, (tasks, fits)) in &branches {
         let Some((name, above)) = path.split_last() else {

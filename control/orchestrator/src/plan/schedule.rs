@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Round};
-use crate::failure_tracker::FailureTracker;
 use crate::imported_services;
 use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
 use crate::scheduler::filter::{self, Filter, TaskFilters};
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::node_loads::Loads;
 use crate::state::{By, ClusterState, should_run};
+use crate::task_failures::FailureTracker;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
 

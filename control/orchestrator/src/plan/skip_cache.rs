@@ -36,7 +36,7 @@ impl SkipCache {
     }
 
     /// Records that `plan` was made from `state`. From now on, services without a step in the plan are
-    /// skipped. This does not wait for an empty plan, because a busy swarm never has one.
+    /// skipped. The plan need not be empty, because in a busy swarm some service always needs work.
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
@@ -54,9 +54,9 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step, so that its reservations must be summed again.
-    /// `constraint_enforcer.rs` sums them only after a node has changed, and does not count the tasks that
-    /// start in the same round.
+    /// Whether a node may still be overbooked after this step, so that the next round must sum its
+    /// reservations again. `constraint_enforcer.rs` sums them only if the node differs from the cached state,
+    /// and it does not count tasks that start in the same round.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));

@@ -4,7 +4,7 @@
 
 use skep_model::*;
 
-use super::drain;
+use super::drain_handover;
 use super::restart::{self, ReplaceReason};
 use super::round::Round;
 use crate::state::*;
@@ -59,7 +59,7 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
     }
     // While a drain or a rebalance moves the slot to another node, prefer the new task over the old task.
     let is_moving_away = |task: &Task| {
-        drain::waits_until(round, task).is_some()
+        drain_handover::waits_until(round, task).is_some()
             || desired()
                 .any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
@@ -78,8 +78,10 @@ pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], curren
             round.set_desired_state(task, TaskState::Shutdown);
             continue;
         }
-        match drain::waits_until(round, task) {
-            Some(_) if drain::is_unschedulable(current) => round.set_desired_state(task, TaskState::Shutdown),
+        match drain_handover::waits_until(round, task) {
+            Some(_) if drain_handover::is_unschedulable(current) => {
+                round.set_desired_state(task, TaskState::Shutdown)
+            }
             Some(until) => round.wake_at(until),
             None => {}
         }
@@ -93,9 +95,10 @@ fn is_served(round: &Round, slot: &[&Task], current: &Task) -> bool {
 
 /// Whether the task is running and healthy, and does not have to stop yet.
 pub fn serves(round: &Round, task: &Task) -> bool {
-    let may_stay =
-        || restart::replace_reason(round, task).is_none() || drain::waits_until(round, task).is_some();
-    should_run(task) && drain::is_healthy(task) && may_stay()
+    let may_stay = || {
+        restart::replace_reason(round, task).is_none() || drain_handover::waits_until(round, task).is_some()
+    };
+    should_run(task) && drain_handover::is_healthy(task) && may_stay()
 }
 
 pub fn remove<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
@@ -111,7 +114,8 @@ pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
 }
 
 /// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the
-/// successor. A task that may wait on its drained node keeps running for now.
+/// successor. On a drained node, a `start-first` task keeps running for now (see
+/// [`drain_handover::waits_until`]).
 pub fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -130,7 +134,7 @@ pub fn replace<'a>(
         slot.last()
             .is_some_and(|newest| restart::should_restart(newest, slot))
     };
-    if drain::waits_until(round, task).is_some() && may_retry() {
+    if drain_handover::waits_until(round, task).is_some() && may_retry() {
         round.create(CreateTask {
             by_update,
             start_first: true,

@@ -37,8 +37,8 @@ use crate::update_settings;
 const MONITOR_MARGIN: Nanos = SECOND;
 
 /// With `start-first`, the max time that the update waits for an old task to end before it replaces the next
-/// task. The update waits because a published port's load-balancing table can hold only one draining task. A
-/// second draining task would lose its recent connections.
+/// task. The update waits because a published port's load-balancing table can hold only one draining task. If
+/// two tasks drained at once, one of them would lose its recent connections.
 const MAX_DRAIN_WAIT: Nanos = 5 * SECOND;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no

@@ -24,9 +24,9 @@ use crate::state::*;
 use crate::volume::moves::VolumeUsers;
 use crate::volume::replication::failover::has_source;
 use crate::volume_data::local_volumes;
-use crate::volume_data::records::decision::{Decision, decide};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
+use crate::volume_data::records::start_decision::{Decision, decide};
 
 pub fn advance(round: &mut Round) {
     let state = round.state;

@@ -6,9 +6,9 @@ use skep_model::*;
 use super::filter::{Filter, TaskFilters, pin_filter};
 use super::node_info::{NodeInfo, host_ports, node_infos, reserved, reserved_generic};
 use crate::constraint;
-use crate::failure_tracker::FailureTracker;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::*;
+use crate::task_failures::FailureTracker;
 use crate::volume_data::records::placement::DataPlacement;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

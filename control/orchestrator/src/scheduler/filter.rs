@@ -12,9 +12,9 @@ use skep_model::*;
 
 use super::node_info::{NodeInfo, host_ports, reserved, reserved_generic};
 use crate::constraint::{self, Constraint};
-use crate::failure_tracker::FailureCounts;
 use crate::network::connectivity;
 use crate::state::*;
+use crate::task_failures::FailureCounts;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::placement::DataPlacement;
 use crate::{imported_services, placement_labels};
@@ -100,8 +100,8 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
     format!("no suitable node ({})", texts.join("; "))
 }
 
-/// The filter that keeps a task off all nodes but `pin`. If both apply, volumes take precedence, because they
-/// outlast the pin of an import.
+/// Returns the filter that keeps the task off all nodes but `pin`: `Volume` or `Import`. An imported task
+/// with local volumes gets `Volume`, because its volumes still tie it to the node after its first start.
 pub fn pin_filter(state: &ClusterState, task: &Task, pin: &NodeId) -> Filter {
     let is_imported = imported_services::pinned_node(state, task) == Some(pin);
     match is_imported && local_volumes::task_volumes(state, task).is_empty() {

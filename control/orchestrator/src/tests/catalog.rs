@@ -7,8 +7,8 @@ use prost::Message;
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
-use crate::assign::catalog::Catalog;
-use crate::assign::view::View;
+use crate::assign::incremental_cache::Catalog;
+use crate::assign::node_view::View;
 use crate::assign::{assign, is_withdrawn};
 use crate::network::encryption;
 use crate::state::ClusterState;

@@ -103,7 +103,7 @@ fn root_rotation_revokes_all_tokens() {
     }));
     world.apply(Change::ReportNode(ReportNode {
         id: "m1".into(),
-        issuer_digest: Some(crate::root_ca::digest("new")),
+        issuer_digest: Some(crate::trusted_roots::digest("new")),
         ..Default::default()
     }));
     let finish = FinishRootRotation {

@@ -12,7 +12,7 @@ use super::allow_list::{create, limited, set_default, swarm, try_apply, update};
 use super::world::*;
 use crate::assign::assign;
 use crate::gateway;
-use crate::network::affinity;
+use crate::network::client_affinity;
 
 fn range(name: &str, protocol: Protocol, numbers: Range<u32>) -> ServiceSpec {
     let mut spec = service_spec(name, 1);
@@ -109,7 +109,7 @@ fn gateway_defaults_to_client_affinity() {
     let mut world = swarm();
     let spec = |name: &str, port, affinity: Option<&str>| {
         let mut spec = limited(name, port, PublishMode::Ingress, None);
-        let label = affinity.map(|text| (affinity::LABEL.to_string(), text.to_string()));
+        let label = affinity.map(|text| (client_affinity::LABEL.to_string(), text.to_string()));
         spec.labels.extend(label);
         if name == "gateway" {
             spec.task.container.image = gateway::IMAGE.to_string();

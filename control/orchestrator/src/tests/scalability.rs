@@ -8,8 +8,8 @@ use skep_model::*;
 
 use super::catalog::received;
 use super::world::{World, node, service_spec};
-use crate::assign::catalog::Catalog;
-use crate::assign::view::View;
+use crate::assign::incremental_cache::Catalog;
+use crate::assign::node_view::View;
 use crate::plan::plan;
 use crate::shared_map::VISITS;
 use crate::state::*;

@@ -11,9 +11,9 @@ use skep_model::*;
 use super::catalog::Followers;
 use crate::assign::assign;
 use crate::check;
-use crate::failure_tracker::FailureTracker;
 use crate::plan::{Plan, SkipCache, plan};
 use crate::state::*;
+use crate::task_failures::FailureTracker;
 
 /// A test fails if the planners have not settled after this many rounds.
 pub const MAX_ROUNDS: usize = 60;

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use skep_model::*;
 
 use crate::constraint;
-use crate::failure_tracker::FailureTracker;
 use crate::placement_labels::{self, AFFINITY_LABEL, UNPIN_LABEL};
 use crate::scheduler::filter::{Filter, TaskFilters};
 use crate::scheduler::{explain, node_info};
 use crate::state::*;
+use crate::task_failures::FailureTracker;
 use crate::volume_data::records::lookup;
 use crate::volume_data::{bind_mounts, local_volumes};
 
-/// A task that has its data on the node of a [`VolumeUsers`].
+/// A task whose data is on the node that [`VolumeUsers`] describes.
 #[derive(Clone)]
 struct VolumeUser {
     task: Arc<Task>,
@@ -290,8 +290,9 @@ impl MoveGroup<'_> {
         let names = Vec::from_iter(self.volumes.iter().cloned());
         let on_target = users.group(&names);
         let mut on_target = on_target.tasks.iter().chain(&on_target.undeclared_users);
-        // A task on the target does not conflict if it is only waiting for one of these volumes to arrive,
-        // because it has no data of that name on the target.
+        // A task on the target normally blocks the move if it uses a volume of the same name. The exception
+        // is a task that only waits for one of these volumes to arrive: it has no such data on the target
+        // yet.
         let is_waiting = |task: &Task| {
             let records = lookup::slot_volumes(state, task);
             !local_volumes::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)

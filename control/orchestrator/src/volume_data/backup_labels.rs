@@ -57,8 +57,8 @@ pub fn max_pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, MAX_PAUSE).unwrap_or(0)
 }
 
-/// Returns the reason why this task's volumes are excluded from backups and restores, if they are. Another
-/// task may still cause them to be backed up.
+/// Returns the reason why this task's volumes are excluded from backups and restores, if they are. A volume
+/// may still be backed up because another task uses it too.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let spec = &service.spec;
     let name = &spec.name;

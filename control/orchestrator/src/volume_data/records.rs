@@ -7,16 +7,16 @@
 //! [`VolumeRecord`](skep_model::VolumeRecord), and the node stores them in a marker beside the data.
 //!
 //! - `lookup.rs` finds the volumes of a task, and `group.rs` finds the volumes that belong together.
-//! - `decision.rs` implements the rule. `placement.rs` turns its result into a node, and `candidates.rs` into
-//!   a message for users. `volume/data_choice.rs` applies a user's choice.
+//! - `start_decision.rs` implements the rule. `placement.rs` turns its result into a node, and
+//!   `candidates.rs` into a message for users. `volume/data_choice.rs` applies a user's choice.
 //! - `assignments.rs` sends each node the markers to expect. `verify_on_node.rs` runs on the node, and
 //!   compares them with the disk.
 //! - `apply/volume_records.rs` issues generations and stores the reports.
 
 pub(crate) mod assignments;
 pub mod candidates;
-pub mod decision;
 pub mod group;
 pub mod lookup;
 pub(crate) mod placement;
+pub mod start_decision;
 pub mod verify_on_node;

@@ -23,7 +23,9 @@ fn new_responder() -> Arc<Responder> {
         ..Entry::default()
     };
     zones.add(ZONE, "web", entry);
-    Arc::new(Responder::new(watch::channel(Arc::new(catalog::build(zones))).1))
+    Arc::new(Responder::new(
+        watch::channel(Arc::new(zone_catalog::build(zones))).1,
+    ))
 }
 
 fn question() -> Vec<u8> {

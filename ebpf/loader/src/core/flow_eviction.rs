@@ -30,12 +30,12 @@ const MIN_CLIENT_QUOTA: usize = 16;
 pub struct Candidate {
     pub key: FlowKey,
     pub idle_s: u32,
-    /// Whether the key's `server` has opened the flow.
+    /// Whether the connection was opened by the end in `key.server`, not by the end in `key.client`.
     pub is_reversed: bool,
 }
 
-/// Whether eviction is needed. The threshold is slightly below the limit. Flows end all the time, so even an
-/// overloaded table is rarely completely full.
+/// Whether eviction is needed. The threshold is slightly below `limit`, because flows end all the time, so
+/// that even an overloaded table is rarely completely full.
 pub fn is_full(flows: usize, limit: usize) -> bool {
     flows >= limit - limit / 64
 }
@@ -78,8 +78,8 @@ fn rank_victims(mut flows: Vec<Candidate>, count: usize, limit: usize) -> Vec<Ca
         return Vec::new();
     }
     let is_forgeable = |flow: &Candidate| flow.key.kind == FLOW_MESH && flow.key.protocol != TCP;
-    // Count a client's forgeable UDP flows separately, so that spoofed datagrams cannot get its connections
-    // evicted.
+    // Count a client's UDP flows separately from its TCP flows. Otherwise, an attacker could get the client's
+    // TCP connections evicted by spoofing datagrams from its address.
     let owner = |flow: &Candidate| (is_forgeable(flow), client(flow));
     flows.sort_unstable_by_key(|flow| (owner(flow), flow.idle_s));
     let owners = flows.chunk_by(|first, other| owner(first) == owner(other));

@@ -12,8 +12,9 @@ use skep_ebpf_common::{
 
 use crate::core::backend_rows::{self, Candidate};
 
-/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
-/// routes for as long as flow searches may still visit it.
+/// How long a route lasts without another announcement, in seconds. A node that drops out of a flow's row
+/// gets no more announcements, but searches may visit it for another [`SETTLE_TIME_S`]. Its routes must last
+/// that long.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
 /// Returns the key of a flow's route, with `dedicated` unset. Returns `None` if a single forged packet could
@@ -63,10 +64,10 @@ impl Service {
     }
 
     /// Builds the announcements for a flow, each with the node that receives it. `task` is the address of the
-    /// flow's task on this node. The result is empty unless the flow is displaced.
+    /// flow's task on this node. The result is empty if that task is first in the flow's row.
     ///
-    /// The receivers are the nodes that a packet may reach first: the nodes in the row that rank above this
-    /// node. This node also needs a route if the row does not list the task.
+    /// The receivers are the nodes that rank above this node in the row, because the flow's packets may reach
+    /// them first. If the row does not list the task, this node also announces the flow to itself.
     pub fn announcements(
         &mut self,
         port: &PublishedValue,

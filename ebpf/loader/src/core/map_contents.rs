@@ -14,7 +14,7 @@ use skep_ebpf_common::{
     SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload,
 };
 
-use crate::core::uplinks::uplinks;
+use crate::core::uplink_map::uplinks;
 use crate::tables::{NetworkEntry, RouterEntry, Tables};
 
 /// Calls a macro with the field name, map name, key type and value type of each map. A map comes before the
@@ -139,9 +139,11 @@ pub fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// Builds the contents of `OWN_ADDRESSES`. The active node also has a floating IP on its uplink, so the
-/// floating IP's entry overrides an equal uplink address. An interface that is missing from `macs` does not
-/// exist, so this node cannot become the active node of that interface's floating IP.
+/// Builds the contents of `OWN_ADDRESSES`.
+///
+/// On its active node, a floating IP is also an uplink address. The floating IP's entry then wins. If a
+/// floating IP's interface is missing from `macs`, the interface does not exist, and the entry gets the
+/// ifindex 0.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = flag_if(tables.uplinks.len() > 1, OWN_MULTIHOMED);
     let uplink_addresses = tables.uplinks.iter().flat_map(|uplink| {

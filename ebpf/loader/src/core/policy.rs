@@ -59,8 +59,8 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
     networks
 }
 
-/// Fills `contents.workloads`. Returns the identities of the services that are no longer in `policy`, but
-/// whose entries are kept from the kernel's map.
+/// Fills `contents.workloads`. The endpoints of a removed service keep the entries that they have in the
+/// kernel's map. Returns the identities of these removed services.
 fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> BTreeSet<u64> {
     let listed = policy.workloads.iter();
     let listed = listed.map(|(&(network, ip), workload)| (endpoint_key(network, ip), *workload));

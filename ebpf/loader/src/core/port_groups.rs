@@ -10,7 +10,7 @@ use skep_ebpf_common::{
 };
 
 use crate::core::backend_rows::{self, Candidate};
-use crate::core::local_access::placeholders;
+use crate::core::local_addresses::placeholders;
 use crate::core::map_contents::address;
 use crate::tables::{PublishedEntry, Tables};
 

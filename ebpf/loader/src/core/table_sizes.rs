@@ -30,9 +30,9 @@ pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
-/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it holds the samples of about
-/// 100,000 packets per second. It also holds the two initial bursts of samples in each sampling window
-/// (`ebpf/programs/src/flow_sampler.rs`).
+/// The size of the ring buffer for `skep flows`, in bytes. It has space for the samples of about 100,000
+/// packets per second on each CPU. It also has space for the first ordinary and the first rare packets after
+/// each read, which are all reported (`ebpf/programs/src/flow_sampler.rs`).
 pub fn sample_buffer_size(processors: usize) -> u32 {
     const BYTES_PER_CPU: u32 = 1 << 14;
     let all = u32::try_from(processors)

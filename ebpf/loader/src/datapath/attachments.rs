@@ -15,7 +15,7 @@ use skep_common::chain;
 
 use super::previous_layout::PreviousLayout;
 use super::{Datapath, DatapathError, source};
-use crate::core::uplinks::uplinks;
+use crate::core::uplink_map::uplinks;
 use crate::io::attach_point::AttachPoint;
 use crate::io::program_loader::{self, Program};
 use crate::io::{attach, flows};

@@ -97,7 +97,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn set_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
-        // The programs ignore the entry's `node` field if `updated_s` is old.
+        // `updated_s: 0` makes the entry look stale, so the programs send replies through the entry node.
         let value = HolderValue {
             node: 0,
             updated_s: 0,

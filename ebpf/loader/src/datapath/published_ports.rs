@@ -13,7 +13,7 @@ use skep_ebpf_common::{
 use super::{Datapath, DatapathError};
 use crate::core::port_groups::{Group, KeyedPort, PublishError, groups};
 use crate::core::slot_allocator::{Slot, SlotAllocator};
-use crate::core::{backend_rows, task_history};
+use crate::core::{backend_rows, task_list_history};
 use crate::tables::{SyncReport, Tables};
 
 /// Where the eBPF arrays store the lookup table and the task list that a group of ports shares.
@@ -27,9 +27,10 @@ struct GroupLocation {
 }
 
 impl Datapath {
-    /// Writes the published ports. A packet sees either the old or the new tasks of a port. Returns the keys
-    /// that [`Self::withdraw`] must keep. A port that [`groups`] refuses is not among them, because its old
-    /// entry would keep removed tasks.
+    /// Writes the published ports. A packet sees either the old or the new tasks of a port.
+    ///
+    /// Returns the keys that [`Self::withdraw`] must keep. If [`groups`] refuses a port, its key is left out,
+    /// so the port is withdrawn. Its old entry would otherwise keep sending clients to removed tasks.
     pub(super) fn publish(
         &mut self,
         tables: &Tables,
@@ -72,9 +73,9 @@ impl Datapath {
                 .filter_map(|(key, _)| self.maps.published.actual.get(key));
             let Some(port) = actual.max_by_key(|port| port.version) else {
                 if self.previous.is_some() {
-                    // The port's task list is in the previous layout's maps. Assume that it has changed
-                    // recently.
-                    group.version = task_history::next_version(0, now);
+                    // During an upgrade, the port's history is in the previous layout's maps, which are not
+                    // read. So assume that its task list has just changed.
+                    group.version = task_list_history::next_version(0, now);
                 }
                 continue;
             };
@@ -82,8 +83,8 @@ impl Datapath {
                 Some(list) => list.to_vec(),
                 None => self.maps.read_tasks(port)?,
             };
-            let next = task_history::next_version(port.version, now);
-            let new = task_history::update(&old, &group.tasks, next, now.as_secs() as u32);
+            let next = task_list_history::next_version(port.version, now);
+            let new = task_list_history::update(&old, &group.tasks, next, now.as_secs() as u32);
             let changes_affinity = |(key, entry): &KeyedPort| {
                 let actual = self.maps.published.actual.get(key);
                 actual.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
@@ -138,7 +139,7 @@ impl Datapath {
         report: &mut SyncReport,
     ) -> Result<GroupLocation, DatapathError> {
         let (tasks_base, length) = self.exclusive_list(group).unwrap_or_default();
-        let mut tasks = task_history::current(&group.tasks).to_vec();
+        let mut tasks = task_list_history::current(&group.tasks).to_vec();
         tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
         tasks.truncate(length as usize);
         tasks.sort_unstable();

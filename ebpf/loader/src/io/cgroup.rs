@@ -14,7 +14,7 @@ use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType as Call, ProgramError};
 use skep_common::{FileContext, FileError, chain};
 
-use crate::io::{bpffs, link_update, program_cache};
+use crate::io::{bpffs, cgroup_link_update, program_cache};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
@@ -61,7 +61,8 @@ impl Group {
     /// The name of each program in the group, with the system call that it hooks.
     const fn programs(self) -> &'static [(&'static str, Call)] {
         match self {
-            // The reverse translation comes first, so that no process sees a translated address.
+            // The programs that restore the dialed address are attached first, so that no process sees a
+            // translated address.
             Group::Dial => &[
                 ("socket_recvmsg4", Call::UDPRecvMsg4),
                 ("socket_recvmsg6", Call::UDPRecvMsg6),
@@ -116,7 +117,7 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
     let path = pin(pins, program);
     let loaded = get(object, program)?;
     let failed = |source| CgroupError::Load { program, source };
-    if link_update::update(&path, loaded.fd().map_err(failed)?)? {
+    if cgroup_link_update::update(&path, loaded.fd().map_err(failed)?)? {
         return Ok(());
     }
     bpffs::remove(&path)?;

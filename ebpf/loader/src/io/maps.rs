@@ -71,8 +71,8 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Reuses some maps of an older layout, because open connections depend on them. A map is reused only if its
-/// key and value sizes are unchanged.
+/// Pins some maps of an older layout in `pins` too, so that the new programs keep using them. Open
+/// connections depend on these maps. A map is shared only if its key and value sizes are unchanged.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 4] = ["DIALED", "ROUTES", "RESOLVED", "POLICY_GENERATION"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
@@ -172,8 +172,8 @@ impl Maps {
         })
     }
 
-    /// Clears the liveness marks of the nodes that are in the kernel's node table but not in `nodes`. A node
-    /// that is not in that table yet keeps its mark.
+    /// Clears the liveness marks of the nodes that have left: those in the map `NODES` but not in `nodes`. A
+    /// new node that is not in `NODES` yet keeps its mark.
     pub fn unmark_all_but(&mut self, nodes: &BTreeMap<u32, NodeValue>) -> Result<(), MapsError> {
         let actual = self.contents.nodes.actual.keys();
         for node in actual.filter(|node| !nodes.contains_key(node)) {

@@ -23,8 +23,8 @@ const STAMP_PREFIX: &str = "build_";
 /// The name prefix of a map's temporary pin.
 const TEMPORARY_PREFIX: &str = "lent_";
 
-/// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel
-/// clears that map only when no handle or pin is left.
+/// The maps that attached programs use but that have no pin. `WATCH` is unpinned on purpose: the kernel then
+/// clears it when the agent exits, which stops the packet sampling.
 const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
@@ -113,8 +113,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    // The kernel truncates map names, so a pinned map is recognized by its id. Only the pins of maps have
-    // uppercase names.
+    // Collect the ids of the maps that have a pin. Names cannot be compared, because the kernel truncates
+    // them. In `pins`, exactly the names that begin with an uppercase letter are maps.
     let map_pins = bpffs::list(pins)?.into_iter();
     let pinned: BTreeSet<u32> = map_pins
         .filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))

@@ -13,7 +13,7 @@ use super::node::{Action, Health, Node, Packet, task_in};
 pub mod phase {
     /// The first live node of the row.
     pub const FIRST: u8 = 0;
-    /// The entry node itself. The next four phases skip that node.
+    /// The entry node itself. The phases `ROW` to `OTHER_HISTORY` then skip the entry node.
     pub const ENTRY: u8 = 1;
     /// The rest of the row.
     pub const ROW: u8 = 2;
@@ -96,8 +96,8 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
         return Some(());
     }
     if matches!(cursor.phase, phase::HISTORY | phase::OTHER_HISTORY) {
-        // Skip a node that is also in the row of the next newer version, because the packet has visited it
-        // already.
+        // The search goes from newer to older versions. If the node is also in the row at `version + 1`, the
+        // packet has visited it already.
         node.rank(version + 1, other).then_some(())?;
         if (0..COLUMNS).any(|column| node.ranked_node(column) == target) {
             return Some(());
@@ -108,8 +108,8 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
     Some(())
 }
 
-/// Moves the cursor back to the newest version before `version` whose row may have contained a different
-/// node.
+/// Moves the cursor to an older version of the task list: the one just before a node may last have left the
+/// row. If no node left recently, begins the next phase.
 #[inline(always)]
 fn step_back<N: History>(node: &mut N, version: u32, other: bool) -> Option<()> {
     if !is_recent(node.version(), node.now_s()) {

@@ -23,8 +23,8 @@ pub struct DnsChallenge {
     pub resolver: Option<SocketAddr>,
     /// The seconds to wait for a new record. If `None`, the zone's name servers are polled instead.
     pub wait_s: Option<i64>,
-    /// Whether the record is written to the target of a CNAME. This is optional because a wildcard CNAME also
-    /// matches `_acme-challenge`, and leads to the wrong name.
+    /// Whether to follow a CNAME at `_acme-challenge.NAME`, and write the TXT record at its target. This is
+    /// optional because a wildcard CNAME also matches `_acme-challenge`, and would lead to the wrong name.
     pub follow_cname: bool,
 }
 
@@ -109,8 +109,9 @@ impl DnsChallenges {
 
     /// Returns the Raft index of the latest change to any DNS provider of these names.
     ///
-    /// An order or a failed removal stores this version, to detect a later change of provider. Comparing with
-    /// the Raft index of the stored result would miss a change that the user made during the attempt.
+    /// An order, or a record whose removal failed, stores this version. A different version later means that
+    /// the user has changed the provider. The order's or record's own Raft index cannot show this: it is
+    /// written after the attempt, so it would hide a change made during the attempt.
     pub fn version<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Option<u64> {
         let challenges = names.into_iter().filter_map(|name| self.find(name));
         challenges.map(|stored| stored.version).max()

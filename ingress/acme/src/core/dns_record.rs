@@ -82,8 +82,8 @@ pub fn delay(age_s: i64, reason: &str) -> Delay {
 }
 
 impl StoredRecord {
-    /// Whether a record without an order should be removed now. A change of the provider's settings cancels
-    /// the backoff.
+    /// Whether it is time to remove a TXT record that no order needs. After a failed removal, the next
+    /// attempt waits until `remove_at`, or until the user changes the DNS provider's settings.
     pub fn is_removal_due(&self, challenges: &DnsChallenges, now: i64) -> bool {
         now >= self.record.remove_at
             || challenges.version([&self.record.domain]) != self.record.provider_version
@@ -92,7 +92,8 @@ impl StoredRecord {
     /// The record after a failed removal, or `None` if it is time to give up.
     pub fn removal_failed(&self, challenges: &DnsChallenges, error: String, now: i64) -> Option<DnsRecord> {
         (now - self.created_at < REMOVAL_TIMEOUT).then(|| DnsRecord {
-            // The record may be gone despite the error. An order that gets the same value must add it again.
+            // The provider may have removed the record despite the error. Mark the record as not added, so
+            // that an order that needs the same TXT value adds it again.
             added_at: None,
             removal_error: Some(error),
             remove_at: now + REMOVAL_RETRY_DELAY,

@@ -88,8 +88,8 @@ impl Progress {
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
             return Vec::new();
         };
-        // Start the new orders one failure short of the limit, so that they are split again as soon as they
-        // fail.
+        // Start the new orders one failure short of `SPLIT_AFTER_FAILURES`, so that their first failure
+        // splits them again.
         let retry = Progress {
             failures: SPLIT_AFTER_FAILURES - 1,
             ..Progress::new(&self.server)

@@ -209,9 +209,8 @@ impl<'a> Planner<'a> {
             || certificate.is_ok_and(|certificate| self.input.now < renew_at(certificate, window))
     }
 
-    /// Returns the orders to continue, and the orders to abandon. If a failed order was split, the smaller
-    /// orders are kept and the original is abandoned. The original can still exist if the previous leader did
-    /// not remove it in time.
+    /// Returns the orders to continue, and the orders to abandon. If the previous leader split a failed order
+    /// but did not get to remove it, that order is abandoned, and the smaller orders are kept.
     fn partition_orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.input.inventory.orders.iter().collect();
         orders.sort_by_key(|order| (!order.progress.is_in_flight(), order.names.len(), &order.id));
@@ -234,9 +233,10 @@ impl<'a> Planner<'a> {
         self.input.inventory.dns_challenges.version(&order.names) != order.progress.provider_version
     }
 
-    /// Whether an order is still needed. Once an order has been sent to the server, it continues while any of
-    /// its names is needed, which avoids a second order for those names. An order that has not been sent is
-    /// needed only if all its names also belong to the same desired certificate.
+    /// Whether an order is still needed. At least one of its names must need a certificate. For an order in
+    /// flight that is enough, because abandoning it would mean ordering those names again. For any other
+    /// order, all names must also belong to one desired certificate, and none may have a user's own
+    /// certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let index_of = |name: &String| self.desired_index.get(name.as_str());
         let is_name_needed = |name: &String| {
@@ -248,8 +248,9 @@ impl<'a> Planner<'a> {
             && (order.progress.is_in_flight() || order.names.iter().all(belongs_to_first))
     }
 
-    /// Whether the order may be an early renewal that the server requested. A new leader cannot know that
-    /// until it has queried the server, so it keeps the order.
+    /// Whether `order` may be renewing the certificate for `name`. The ACME server can request an early
+    /// renewal. A new leader learns of that only when it queries the renewal info, so it keeps the order
+    /// until then.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
             let certificate = stored.parsed.as_deref();

@@ -15,7 +15,7 @@ const BURST_WINDOW_S: i64 = 60;
 const SUSTAINED_LIMIT: usize = 250;
 const SUSTAINED_WINDOW_S: i64 = 3 * 3600;
 /// For every `ORDERS_PER_RESERVE` orders that a stack sends, the stack must leave one order of
-/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus send at most 200.
+/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus send at most 200 orders per window.
 const ORDERS_PER_RESERVE: usize = 4;
 /// For each order that yields no certificate, the order's stack must leave this many orders of
 /// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus fail at most 84 times.

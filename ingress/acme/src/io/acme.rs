@@ -66,15 +66,16 @@ impl AcmeError {
         matches!(self, AcmeError::Refused { .. }) && !self.has_kind(&["rateLimited", "serverInternal"])
     }
 
-    /// Whether the server may accept the order without `replaces`. A timeout or a network error does not
-    /// count: the order may have been placed, and a retry would place it twice.
+    /// Whether the error may be caused by the order's field `replaces`, which names the certificate to renew.
+    /// A timeout or a network error does not count: the order may have been placed, and a retry without the
+    /// field would place it twice.
     fn may_be_about_replaces(&self) -> bool {
         match self {
             AcmeError::Refused { .. } => !self.has_kind(&["rateLimited"]) && !self.is_unknown_account(),
             AcmeError::Failed { source, .. } => match source {
                 instant_acme::Error::Unsupported(_) => true,
-                // The server ignored the field. The library discards such an order, and has no type for this
-                // error.
+                // The server ignored the field `replaces`. `instant_acme` then discards the order, and
+                // reports that only as text.
                 instant_acme::Error::Other(error) => error.to_string().starts_with("replaces field mismatch"),
                 _ => false,
             },
@@ -194,7 +195,8 @@ impl Acme {
         }
         let failed = self.error_mapper("order a certificate");
         let mut placed = self.account.new_order(&order).await.map_err(&failed);
-        // Not every server supports renewal info (ARI), and no server lets a certificate be replaced twice.
+        // Retry without `replaces`. Not every server supports that field (ARI), and no server lets a
+        // certificate be replaced twice.
         if replaces.is_some() && placed.as_ref().is_err_and(AcmeError::may_be_about_replaces) {
             let plain = NewOrder::new(&identifiers);
             placed = self.account.new_order(&plain).await.map_err(&failed);
@@ -303,7 +305,8 @@ impl Acme {
             let kind = choice.choose(&domain, &authorization.challenges).ok();
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
                 let result = challenge.set_ready().await.map_err(&failed);
-                // A previous leader may have started the validation already. The next poll shows the result.
+                // Ignore the error `malformed`: a previous leader may have started the validation already.
+                // The next poll of the order shows the result.
                 if let Err(error) = result
                     && !error.has_kind(&["malformed"])
                 {

@@ -114,8 +114,8 @@ impl DnsClient {
         Err(DnsError::CnameLoop(start.to_string()))
     }
 
-    /// Checks that each name server of the zone has the record. The ACME server may query any of them, and a
-    /// resolver could have cached the record's absence.
+    /// Checks that each name server of the zone has the TXT record, because the ACME server may query any of
+    /// them. They are asked directly, because a resolver could have cached the record's absence.
     pub async fn check_txt(&self, name: &str, value: &str) -> Result<(), DnsError> {
         let answers = self.query(self.zone(name).await?, RecordType::NS).await?;
         let mut servers: Vec<String> = answers

@@ -25,8 +25,8 @@ use timeout::AdaptiveTimeout;
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// An acknowledgement proves that the peer is alive only if the acknowledged datagram is at most this old.
 const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
-/// An incoming message is ignored if it acknowledges a datagram older than this. The limit allows for nodes
-/// that do not probe each other, which send only once per second.
+/// An incoming message is ignored if it acknowledges a datagram older than this. The limit is this long
+/// because nodes that do not probe each other exchange only one datagram per second.
 const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// If the detector is not called for longer than this, this node was stopped or starved of CPU. Silence
 /// during such a gap does not count against its peers.
@@ -205,10 +205,10 @@ impl FailureDetector {
         match peer.latest {
             // The datagram is reordered, duplicated or replayed.
             Some(latest) if !restarted && envelope.sequence <= latest.sequence => return false,
-            // Either the peer has restarted, or this is a replay from an earlier boot. Only a valid
-            // acknowledgement proves a restart. But always requiring one would make two restarted nodes wait
-            // for each other forever. So the new boot ID is also accepted if the peer is suspected or has
-            // never reported.
+            // The boot ID differs: either the peer has restarted, or this is a replay from an earlier boot.
+            // Only a valid acknowledgement proves a restart. But if one were always required, two restarted
+            // nodes would wait for each other forever. So the new boot ID is also accepted if the peer is
+            // suspected, or has never sent its list of suspects.
             Some(_) if restarted && sent_at.is_none() && peer.report.is_some() && !peer.suspected => {
                 return false;
             }
@@ -300,7 +300,8 @@ impl FailureDetector {
             .collect();
         for (index, alive) in verdicts {
             if let Some(peer) = self.peers.get_mut(&index) {
-                // Marking one peer can change the vote on another peer.
+                // A peer is also a voter, so changing its mark can change the vote on other peers. Vote
+                // again.
                 self.dirty |= peer.alive != alive;
                 peer.alive = alive;
                 peer.responsive_since = peer.responsive_since.filter(|_| alive);

@@ -39,7 +39,7 @@ impl EchoSocket {
     pub fn send(&self, address: SocketAddr) {
         let mut sent = self.socket.send_to(&ECHO_PAYLOAD, address);
         if sent.is_err() {
-            // The error may belong to an earlier echo packet, so retry once.
+            // A send can fail with the pending ICMP error of an earlier echo packet, so retry once.
             sent = self.socket.send_to(&ECHO_PAYLOAD, address);
         }
         if let Err(error) = sent {

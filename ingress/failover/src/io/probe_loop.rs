@@ -18,13 +18,13 @@ use crate::core::keys::Keys;
 use crate::core::lease::Environment;
 use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{MAX_LEN, Message};
-use crate::core::node_state::{Event, Node};
 use crate::core::path_fault::{PathFault, Sources};
 use crate::core::probe_spec::ProbeSpec;
+use crate::core::state_machine::{Event, Node};
 use crate::io::callbacks::Sink;
-use crate::io::datagrams::Datagrams;
 use crate::io::echo::EchoSocket;
-use crate::io::{clock, priority};
+use crate::io::udp_socket::Datagrams;
+use crate::io::{clock, thread_priority};
 
 /// The delay after a receive error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
@@ -112,8 +112,8 @@ impl Prober {
         mut spec: watch::Receiver<Arc<ProbeSpec>>,
         mut stop: watch::Receiver<bool>,
     ) {
-        match priority::raise() {
-            priority::Class::Ordinary(error) => {
+        match thread_priority::raise() {
+            thread_priority::Class::Ordinary(error) => {
                 warn!(
                     error = %chain(&error),
                     "the probes are scheduled like everything else: a busy node may be taken for a dead one"
@@ -161,8 +161,8 @@ impl Prober {
         }
     }
 
-    /// Updates `now`. If the clock cannot be read, `now` keeps its value. This node's leases still expire in
-    /// the eBPF programs.
+    /// Updates `now`. If the clock cannot be read, `now` keeps its value. That is safe, because the eBPF
+    /// programs check the expiry of this node's leases themselves.
     fn tick(&mut self) {
         match clock::monotonic() {
             Ok(now) => {
@@ -186,7 +186,8 @@ impl Prober {
     /// Handles pending datagrams. Returns how long to wait before the next read.
     fn receive(&mut self, socket: &Datagrams) -> Duration {
         self.tick();
-        // The buffer has one extra byte, so that a truncated datagram is not mistaken for a valid one.
+        // The buffer is one byte longer than any valid datagram. An oversized datagram is then still too long
+        // after the kernel has truncated it.
         let mut buffer = [0; MAX_LEN + 1];
         for _ in 0..BATCH {
             match socket.receive(&mut buffer) {

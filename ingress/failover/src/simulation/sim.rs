@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::core::keys::Keys;
 use crate::core::lease::Environment;
 use crate::core::message::Message;
-use crate::core::node_state::{Event, Node};
 use crate::core::path_fault::Silence;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
+use crate::core::state_machine::{Event, Node};
 
 /// The index of the floating IP that all tests use.
 pub const ADDRESS: u32 = 7;

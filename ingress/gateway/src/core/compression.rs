@@ -5,8 +5,8 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::framing;
 use super::request::{HeaderEdit, list_values};
+use super::request_validation;
 
 /// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet
 /// anyway.
@@ -49,7 +49,7 @@ pub fn should_compress(status: StatusCode, response: &HeaderMap) -> bool {
         kind.starts_with("text/") || COMPRESSIBLE_SUFFIXES.iter().any(|end| kind.ends_with(end));
     // Skip responses without a body, and 206: a range refers to the bytes of the uncompressed file.
     !matches!(status.as_u16(), ..200 | 204 | 206 | 304)
-        && framing::content_length(response).is_none_or(|size| size >= MIN_COMPRESS_SIZE)
+        && request_validation::content_length(response).is_none_or(|size| size >= MIN_COMPRESS_SIZE)
         && is_compressible
         && !is_excluded
         && !response.contains_key(CONTENT_ENCODING)

@@ -17,9 +17,10 @@ pub struct Consumer {
 
 /// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
-/// A client's share is half of `limit`, divided by the number of clients. Using only half protects ordinary
-/// clients. Suppose that a thousand addresses each hold one idle connection. With full shares, they would all
-/// be within their share, and a browser that loads a page would be evicted instead.
+/// Only clients that exceed their share lose entries. A share is half of `limit`, divided by the number of
+/// clients. The halving protects ordinary clients. Suppose that a thousand addresses fill the budget with one
+/// idle connection each. With full shares, none of them would exceed its share, and a browser that loads a
+/// page would be evicted instead.
 pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for consumer in consumers {

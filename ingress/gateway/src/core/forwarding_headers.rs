@@ -50,8 +50,9 @@ pub struct Origin<'a> {
 /// Calls `change` on the headers of a request. The request target must already be a path, not an absolute
 /// URL.
 ///
-/// pingora's own methods parse each name again, and keep a second list of names as the client spelled them.
-/// This function drops that list, so tasks always get names in lower case, as in HTTP/2.
+/// This avoids pingora's methods for editing headers, which parse each header name again. pingora also keeps
+/// a list of the names as the client spelled them. This function drops that list, so tasks always get header
+/// names in lower case, as in HTTP/2.
 pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = http::Request::new(()).into_parts();
     let mut parts = Parts::from(std::mem::replace(request, empty.into()));
@@ -154,8 +155,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
             b"close" => closes = true,
             b"upgrade" => upgrades = true,
             b"host" | b"content-length" | b"transfer-encoding" | b"keep-alive" | b"" => {}
-            // Never remove `X-Forwarded-For`. If a proxy in front forwards this `Connection` option, the
-            // client could use it to hide its own address.
+            // Never remove `X-Forwarded-For`. A client could otherwise hide its address by sending
+            // `Connection: x-forwarded-for` through a proxy that passes this header on.
             b"x-forwarded-for" => {}
             name => named.extend(HeaderName::from_bytes(name)),
         }

@@ -88,7 +88,8 @@ pub fn nearest(key: &str) -> Option<String> {
     let known = LABELS
         .iter()
         .filter(|label| !label.key.contains("**") && label.support != Support::V1);
-    // Prefer keys with the same last component, because users more often omit a component in the middle.
+    // Prefer keys with the same last component, because users are more likely to omit a component in the
+    // middle than to get the last one wrong.
     let last = |key: &str| key.rsplit('.').next().map(str::to_string);
     let weight = |key| distance(&kind, key) + if last(key) == last(&kind) { 0 } else { 3 };
     let label = known.min_by_key(|label| weight(label.key))?;

@@ -2,10 +2,10 @@
 //! `skep.http.*` labels have the same grammar.
 //!
 //! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services.
-//! `labels/group.rs` reports unknown labels ("there is no such label"), and `labels/traefik_v1.rs` handles
+//! `labels/grouping.rs` reports unknown labels ("there is no such label"), and `labels/traefik_v1.rs` handles
 //! labels of Traefik v1.
 
-mod group;
+mod grouping;
 mod load_balancers;
 mod names;
 mod routers;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::label_problem::{Problem, Severity};
 use crate::feed::Labels;
-pub use group::{MiddlewareSpec, group_labels};
+pub use grouping::{MiddlewareSpec, group_labels};
 pub use load_balancers::{Scheme, Sticky, TargetSpec};
 pub use names::{lookup_key, normalize};
 pub use routers::{RouterSpec, ServiceRef};
@@ -45,8 +45,8 @@ pub enum Exposure {
     Yes,
     /// The service has `traefik.enable=false`, or no label that defines a route.
     No,
-    /// The service's labels name a router, but `traefik.enable` is absent. The service is served only if the
-    /// gateway is not in strict mode, which requires that label.
+    /// The service's labels name a router, but `traefik.enable` is absent. A gateway in strict mode requires
+    /// `traefik.enable`, and does not serve such a service.
     Implied,
     /// The service's labels seem to define a route, but `traefik.enable` is invalid, or the labels are for
     /// Traefik v1.

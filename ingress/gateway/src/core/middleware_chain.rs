@@ -133,14 +133,14 @@ impl ChainRun {
         self.response_changes(&self.chain.middlewares[..self.passed], status, headers)
     }
 
-    /// Lets the middlewares that the request has passed change the headers of a reply, as they would change
-    /// those of a task's response.
+    /// Applies the middlewares' header changes to a reply that the gateway generates itself, as if it were a
+    /// task's response. Only the middlewares that have let the request pass take part.
     pub fn finish(&self, reply: Reply) -> Reply {
         self.edit_reply(&self.chain.middlewares[..self.passed], reply)
     }
 
-    /// Like [`ChainRun::finish`], for an error page. As in Traefik, only the middlewares before `errors` see
-    /// the page. The later ones saw the response that it replaces.
+    /// Like [`ChainRun::finish`], for an error page. As in Traefik, only the middlewares before `errors` in
+    /// the chain see the page. Those after `errors` have already seen the original response.
     pub fn finish_page(&self, page: Reply) -> Reply {
         let passed = &self.chain.middlewares[..self.passed];
         let position = passed.iter().position(|middleware| {

@@ -94,8 +94,8 @@ impl Meters {
         let mut counted = Vec::from_iter(others);
         let mut routers = self.routers.lock();
         routers.retain(|name, meter| {
-            // Check this before reading the meter: if no other handle exists, no count can be added after the
-            // read.
+            // Check for other handles before taking the counts. In the opposite order, a request could add a
+            // count and drop its handle in between, and that count would be lost with the meter.
             let is_in_use = Arc::get_mut(meter).is_none();
             counted.extend(meter.take().map(|counts| RouterCounts {
                 router: name.router.clone(),

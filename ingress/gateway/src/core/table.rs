@@ -1,14 +1,14 @@
-//! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services'
-//! labels. `table/merge.rs` resolves names that several services define. `table/router_linker.rs` decides
-//! whether a router can serve requests. `table/index.rs` keeps lookups fast. `table/invalid_routers.rs`
-//! closes the paths of routers that cannot be parsed.
+//! Builds the table of routers, and finds the router for a request. `table/label_catalog.rs` reads the
+//! services' labels. `table/shared_definitions.rs` resolves names that several services define.
+//! `table/router_linker.rs` decides whether a router can serve requests. `table/host_index.rs` keeps lookups
+//! fast. `table/invalid_routers.rs` closes the paths of routers that cannot be parsed.
 
-mod catalog;
-mod index;
+mod host_index;
 mod invalid_routers;
-mod merge;
+mod label_catalog;
 mod router;
 mod router_linker;
+mod shared_definitions;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use super::request_counters::Meters;
 use super::rule::MatchInput;
 use super::settings::Settings;
 use crate::feed::{ExposedService, Feed};
-use catalog::Catalog;
-pub use catalog::RouterStatus;
-use index::{Index, Route};
+use host_index::{Index, Route};
 use invalid_routers::InvalidRoutes;
-use merge::{RoutedService, Targets};
+use label_catalog::Catalog;
+pub use label_catalog::RouterStatus;
 pub use router::{Router, Target};
 use router_linker::Linker;
 pub use router_linker::State;
+use shared_definitions::{RoutedService, Targets};
 
 /// The routing table. It is rebuilt whenever the feed changes. Lookups by host do not slow down with the
 /// number of routers.
@@ -39,7 +39,7 @@ pub use router_linker::State;
 pub struct Table {
     index: Index,
     invalid: InvalidRoutes,
-    /// The targets, by the key that `table/merge.rs` gives them.
+    /// The targets, by the key that `table/shared_definitions.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
     /// The routers by name. A name has several routers if services define it differently.
     routers: HashMap<String, Vec<Arc<Router>>>,
@@ -94,7 +94,7 @@ impl Table {
             meters: &meters,
         };
         let mut routes = Vec::new();
-        for defined in merge::routers(&served) {
+        for defined in shared_definitions::routers(&served) {
             let ports = catalog.ports(defined.spec);
             let (router, state) = linker.link(&defined, &ports);
             routes.extend(router.map(|router| Route::new(router, &defined, &ports)));
@@ -139,8 +139,8 @@ impl Table {
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // The second lookup, for HTTPS, is needed only if some router has access control and accepts
-                // only HTTPS. That is rare.
+                // An HTTP request is redirected if an HTTPS-only router with access control outranks `route`.
+                // Such routers are rare, so skip the HTTPS lookup if the table has none.
                 if redirects && self.index.has_https_only_guard && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }

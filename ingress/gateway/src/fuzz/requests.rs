@@ -14,9 +14,9 @@ use skep_fuzz::{Format, Run, Target, reach};
 
 use super::pipeline::pass;
 use crate::core::forwarding_headers::{self, Origin};
-use crate::core::framing;
 use crate::core::request::{Request, apply};
 use crate::core::request_target::RequestLine;
+use crate::core::request_validation;
 use crate::core::table::Table;
 use crate::core::test_util::{feed, service};
 
@@ -110,8 +110,8 @@ async fn receive(bytes: Vec<u8>) -> Option<RequestHeader> {
     let mut session = HttpSession::new(Box::new(Cursor::new(bytes)));
     session.read_request().await.ok()??;
     let mut head = session.req_header().clone();
-    let fault = framing::rejection_reason(&head, || session.get_headers_raw_bytes());
-    if fault.is_some() || framing::normalize(&mut head).is_err() {
+    let fault = request_validation::rejection_reason(&head, || session.get_headers_raw_bytes());
+    if fault.is_some() || request_validation::normalize(&mut head).is_err() {
         reach("ambiguous");
         return None;
     }
@@ -129,7 +129,7 @@ fn route(table: &Table, head: RequestHeader) {
         forwarding_headers::client_address(&head.headers, CLIENT, |_| false),
         CLIENT
     );
-    let host = framing::host(&head.headers);
+    let host = request_validation::host(&head.headers);
     let request = Request {
         method: &head.method,
         host: &host,

@@ -19,12 +19,12 @@ use tokio_rustls::TlsAcceptor;
 
 use super::body_tracker::BodyTracker;
 use super::connection::{Connection, ConnectionState, Socket};
-use super::http2::{CONNECTION_WINDOW_SIZE, Http2Proxy};
+use super::http2_limits::{CONNECTION_WINDOW_SIZE, Http2Proxy};
 use super::limits::{CONNECTION_MEMORY, ConnectionPermit, MAX_CONCURRENT_STREAMS, REQUEST_MEMORY};
 use super::proxy::Proxy;
 use super::proxy_protocol::read_client;
-use super::state::Gateway;
 use super::tls;
+use super::worker_state::Gateway;
 
 /// How many body bytes an HTTP/2 client may send ahead of the task's reads (the stream's flow-control
 /// window). This allows 80 Mbit/s at a round-trip time of 100 ms.
@@ -225,8 +225,8 @@ fn http2_options() -> H2Options {
         .initial_window_size(STREAM_WINDOW_SIZE)
         .initial_connection_window_size(CONNECTION_WINDOW_SIZE)
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
-        // Limits requests that are cancelled before the gateway has seen them. `ConnectionState` counts other
-        // cancelled requests.
+        // Limits the streams that a client resets before the gateway has accepted them.
+        // `ConnectionState::count_cancelled` limits the requests that are cancelled later.
         .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_local_error_reset_streams(Some(100));
     options

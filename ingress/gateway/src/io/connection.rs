@@ -166,8 +166,9 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + idle_timeout);
     }
 
-    /// Waits until the deadline `at`. The timer is reset at once only if the deadline has moved earlier. If
-    /// the deadline has moved later, the timer is reset when it fires. This avoids a reset for every request.
+    /// Waits until the deadline `at`. Resetting the timer for every request is avoided: if `at` is later than
+    /// the timer's deadline, the timer is reset only when it fires. If `at` is earlier, the timer is reset at
+    /// once.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer

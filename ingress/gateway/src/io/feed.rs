@@ -18,7 +18,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use super::state::{Gateway, State};
+use super::worker_state::{Gateway, State};
 use crate::feed::{Feed, GatewayMessage, RouterCounts};
 
 /// The maximum size of a feed, in bytes. A larger length indicates a bug in the agent.

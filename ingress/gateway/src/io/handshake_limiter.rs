@@ -31,8 +31,9 @@ impl HandshakeLimiter {
         let mut handshake = pin!(handshake);
         loop {
             let permit = self.0.acquire().await;
-            // Let other clients run first. Without this yield, the permit would be released before anyone had
-            // to wait for it.
+            // Yield while holding the permit, so that this client's other handshakes queue for it and other
+            // clients can run. Without the yield, the permit would be released before any handshake had to
+            // wait.
             yield_now().await;
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             drop(permit);

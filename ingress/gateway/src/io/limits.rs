@@ -32,7 +32,8 @@ pub const MAX_CANCEL_BURST: u32 = 1000;
 pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The memory budget is
-/// capped at this value times the number of available file descriptors.
+/// capped at this value times the number of available file descriptors, so that eviction begins before the
+/// descriptors run out.
 pub const CONNECTION_MEMORY: u64 = 64 * 1024;
 /// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the
 /// task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].
@@ -116,7 +117,7 @@ pub struct RequestPermit(Arc<Client>);
 
 impl Limits {
     /// Creates the limits. `memory` is the container's memory limit, in bytes. The budget for clients is
-    /// three quarters of that limit or of the host's memory, whichever is less.
+    /// three quarters of that limit, or three quarters of the host's memory if the host has less.
     pub fn new(memory: Option<u64>, max_per_client: u32, timeouts: Timeouts) -> Limits {
         let by_memory = memory.unwrap_or(u64::MAX).min(host_memory()) / 4 * 3;
         let by_files = raise_fd_limit()

@@ -102,7 +102,8 @@ impl MemoryBudget {
     /// Evicts the accounts whose current request was forwarded for a client that matches `predicate`.
     pub fn evict_forwarded(&self, predicate: impl Fn(IpAddr) -> bool) {
         for account in self.all_accounts() {
-            // The lock is held during the eviction, so that the account cannot begin another client's request.
+            // Hold the lock during the eviction. Otherwise, the proxy's connection could begin a request for
+            // another client, and that request would be evicted.
             let client = account.forwarded_for.lock();
             if client.is_some_and(&predicate) {
                 account.evict();
@@ -111,7 +112,8 @@ impl MemoryBudget {
     }
 
     fn all_accounts(&self) -> Vec<Arc<MemoryAccount>> {
-        // Dropping an account locks its shard, so no account may be dropped while a shard is locked.
+        // Collect the accounts first, and let the caller drop them. Dropping an account locks its shard,
+        // which would deadlock inside this loop.
         let mut accounts = Vec::new();
         for shard in &self.accounts {
             accounts.extend(shard.lock().values().filter_map(Weak::upgrade));

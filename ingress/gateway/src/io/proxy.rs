@@ -22,8 +22,8 @@ use tracing::warn;
 use self::compression::Compression;
 use self::context::{ProxyContext, error_status};
 use super::connection::Phase;
-use super::state::Gateway;
 use super::upstream_connections::SentRequest;
+use super::worker_state::Gateway;
 use crate::core::forwarding_headers::{self, Origin};
 use crate::core::request;
 

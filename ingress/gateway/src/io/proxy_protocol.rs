@@ -27,8 +27,9 @@ pub async fn read_client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     }
 }
 
-/// Reports an incomplete header as `WouldBlock`, so that tokio waits for more bytes. The peeked bytes alone
-/// would keep the socket readable.
+/// Parses the header without consuming it. An incomplete header is reported as `WouldBlock`, so that tokio
+/// waits for more bytes. Otherwise, the peeked bytes would keep the socket readable, and the caller would
+/// spin.
 fn peek(stream: &TcpStream) -> io::Result<Preamble> {
     let mut buffer = [0; MAX_LEN];
     let (len, _) = recv(stream, &mut buffer[..], RecvFlags::PEEK)?;

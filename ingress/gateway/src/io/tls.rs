@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 
 use super::certificates::{Error, self_signed};
-use super::state::State;
+use super::worker_state::State;
 
 const ACME_ALPN: &[u8] = b"acme-tls/1";
 

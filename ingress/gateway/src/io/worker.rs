@@ -30,8 +30,8 @@ pub use super::limits::Timeouts;
 use super::limits::{Limits, memory_limit};
 use super::password_queue::PasswordQueue;
 use super::socket_handover::{self, Listener, Protocol, READY};
-use super::state::Gateway;
 use super::subrequest::SubrequestClient;
+use super::worker_state::Gateway;
 use super::{certificates, feed, tls};
 
 /// How many unsent bytes the kernel buffers for a client that is not reading (`TCP_NOTSENT_LOWAT`).

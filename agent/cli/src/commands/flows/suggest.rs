@@ -94,8 +94,8 @@ fn container_name(end: &FlowEnd) -> Option<String> {
     }
 }
 
-/// Returns the egress rule entry for this endpoint, or `None` if it needs no rule. The node's DNS server
-/// needs none, and neither do containers other than the gateway.
+/// Returns how an egress rule names the destination `end`, or `None` if connections to it need no egress
+/// rule. They need none if they go to the node's DNS server, or to a container other than the gateway.
 fn destination(end: &FlowEnd) -> Option<String> {
     if let Some(name) = container_name(end) {
         return (name == gateway::NAME).then_some(name);

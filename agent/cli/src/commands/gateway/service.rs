@@ -4,7 +4,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::Task;
 use skep_client::escape;
-use skep_client::json::text;
+use skep_client::json_accessors::text;
 use skep_orchestrator::gateway::{IMAGE, NAME};
 
 /// The API path that lists the gateway's tasks whose desired state is running.

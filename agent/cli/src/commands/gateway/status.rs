@@ -1,7 +1,7 @@
 //! `skep gateway status`: whether the gateway is on, its ports, its tasks, and the state of its routes.
 
 use serde::Serialize;
-use skep_client::json::list;
+use skep_client::json_accessors::list;
 use skep_client::output::Output;
 use skep_gateway::core::label_problem::Severity;
 use skep_gateway::core::table::Table;

@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long failed connections are retried. Retries are needed because a task's name resolves before the task
 /// listens.
 const RETRY_PERIOD: Duration = Duration::from_secs(8);
-/// How long egress connections are retried. The target port belongs to the other test service, whose tasks
-/// may start later.
+/// How long egress connections are retried. They go to the published port of the service [`PLAIN`], whose
+/// tasks may start later than this container.
 const EGRESS_RETRY_PERIOD: Duration = Duration::from_secs(16);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Padding after the address, so that a response needs full-size packets.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use skep_host::time::format_time;
+use skep_host::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::id::object_id;
 use skep_model::{RecoveryPoint, VolumeJobId, VolumeJobKind};
@@ -65,7 +65,7 @@ pub async fn run(
             recovery_point: source.recovery_point.clone(),
         };
         let Err(refusal) = request(start).await else { break };
-        // The job may have started, and only the response was lost.
+        // The request failed, but perhaps only its response was lost. Look for the job in the list of jobs.
         let rows = match fetch_all().await {
             Ok(rows) => rows,
             // No request gets through, for example because this node is not a manager.

@@ -60,8 +60,9 @@ enum RepositoryCommand {
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
     let before = request(GetRepository).await?;
-    // Allow removing or replacing the current repository only if the user has confirmed its password.
-    // Otherwise the swarm may hold the only key to its backups.
+    // Allow removing or replacing the current repository only if the user has confirmed that they have its
+    // password. Otherwise the swarm could forget the only copy of that password, and nobody could open the
+    // backups.
     let may_leave = before
         .as_ref()
         .is_none_or(|repository| repository.is_password_confirmed);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::devices::LABEL as DEVICES_LABEL;
+use skep_orchestrator::device_label::LABEL as DEVICES_LABEL;
 use skep_orchestrator::template::spec::expand_with_placeholders;
 
 use super::context::Context;

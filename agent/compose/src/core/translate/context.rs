@@ -4,9 +4,9 @@ use std::fmt::Display;
 
 use skep_model::{Labels, STACK_LABEL, ServiceSpec, StringEnum};
 
+use crate::core::desired_stack::{Report, Stack};
 use crate::core::project::{Project, Service};
-use crate::core::stack::{Report, Stack};
-use crate::core::swarm::Swarm;
+use crate::core::swarm_state::Swarm;
 
 /// The host on which the command runs.
 pub trait Client {

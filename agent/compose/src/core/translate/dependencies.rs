@@ -4,8 +4,8 @@
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 
 use super::context::Context;
+use crate::core::desired_stack::Report;
 use crate::core::project::{Condition, Project, Service};
-use crate::core::stack::Report;
 
 /// Returns the services so that each comes after its dependencies. Reports a cycle.
 pub fn sorted<'a>(project: &'a Project, report: &mut Report) -> Vec<(&'a String, &'a Service)> {

@@ -8,8 +8,8 @@ use skep_model::*;
 use skep_orchestrator::network::policy::{ISOLATE_LABEL, PROXY_LABEL};
 
 use super::context::Context;
+use crate::core::desired_stack::{IpamRequest, NetworkRequest};
 use crate::core::project::{self, Port};
-use crate::core::stack::{IpamRequest, NetworkRequest};
 
 const HOST: &str = "host";
 
@@ -171,7 +171,8 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), S
     let live_mode = live.get(ISOLATE_LABEL).map_or("off", String::as_str);
     let mode = match labels.get(ISOLATE_LABEL) {
         Some(mode) => mode.as_str(),
-        // Proxies have no effect without isolation.
+        // The file names proxies but no isolation mode. Proxies have no effect without isolation, so assume
+        // that the file wants isolation.
         None if live_mode == "off" && labels.contains_key(PROXY_LABEL) => "on",
         None => live_mode,
     };

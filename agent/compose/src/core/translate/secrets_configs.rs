@@ -45,9 +45,9 @@ fn references(cx: &mut Context, kind: SecretOrConfigKind) -> Vec<SecretOrConfigR
     references
 }
 
-/// Returns the target file name that `docker stack deploy` would use. Compose expands a secret's default
-/// target to `/run/secrets/NAME`, so a default target looks like an explicit one. The full path is kept only
-/// if the existing service already uses it.
+/// Returns the target file name that `docker stack deploy` would use. For a secret without a target, that
+/// command uses `NAME`, but Compose prints `/run/secrets/NAME`. This function shortens such a path to `NAME`,
+/// unless the existing service already uses the full path.
 fn target(cx: &Context, kind: SecretOrConfigKind, reference: &FileReference) -> String {
     let FileReference { source, target, .. } = reference;
     let existing = cx.existing.iter().flat_map(|spec| &spec.task.container.secrets);

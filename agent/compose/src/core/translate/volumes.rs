@@ -8,7 +8,7 @@ use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
 use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::context::{Context, pin_to, pinned_node};
-use crate::core::stack::PROJECT_LABEL;
+use crate::core::desired_stack::PROJECT_LABEL;
 
 /// Constrains the service to the node that has its existing volumes, and returns the constraint.
 pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
@@ -78,7 +78,8 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let is_placed = !cx.service.deploy.placement.constraints.is_empty()
         || is_deployed && cx.existing.is_some_and(|spec| pinned_node(spec).is_none());
     let volume = match found[..] {
-        // The service's placement is already decided, and one of its own tasks may have created the volume.
+        // Do not pin the service. Its placement is already decided, and the volume does not come from
+        // Compose, so one of the service's own tasks may have created it.
         [only] if !is_from_compose(only) && is_placed => return None,
         [only] => only,
         // The user has prepared the volume on each node that may need it.

@@ -2,7 +2,7 @@
 
 use bollard::models::{DeviceMapping, DeviceRequest};
 use skep_model::ContainerSpec;
-use skep_orchestrator::devices::{self, Device};
+use skep_orchestrator::device_label::{self, Device};
 
 use super::context::{CreateError, NodeContext};
 
@@ -19,12 +19,12 @@ pub struct Devices {
 /// Reads the label from the service's spec. An image's labels do not count, so an image cannot grant itself a
 /// device.
 pub fn devices(spec: &ContainerSpec, context: &NodeContext) -> Result<Devices, CreateError> {
-    let Some(text) = spec.labels.get(devices::LABEL) else {
+    let Some(text) = spec.labels.get(device_label::LABEL) else {
         return Ok(Devices::default());
     };
     let mut mappings = Vec::new();
     let mut cdi_names = Vec::new();
-    for device in devices::parse(text).map_err(CreateError::Device)? {
+    for device in device_label::parse(text).map_err(CreateError::Device)? {
         match device {
             Device::Path {
                 host,

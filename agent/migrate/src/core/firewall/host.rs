@@ -65,8 +65,8 @@ pub struct Access {
 pub struct Filter {
     all: AddressSet,
     tables: Vec<Chains>,
-    /// The clients that are routed through each interface. With equal routes, a client can belong to several
-    /// interfaces.
+    /// For each interface, the client addresses that the host routes through it. A client can belong to
+    /// several interfaces if their routes are equally good.
     clients_by_interface: BTreeMap<String, AddressSet>,
     local_addresses: BTreeMap<String, AddressSet>,
     bridges: BTreeMap<String, AddressSet>,

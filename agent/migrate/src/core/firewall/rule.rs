@@ -8,7 +8,8 @@ use ipnet::IpNet;
 use skep_host::core::iptables::split_words;
 use skep_network::core::address_set::AddressSet;
 
-/// The match modules that add no condition beyond their options.
+/// The iptables match modules for which `-m NAME` alone counts as matching every packet. Only the module's
+/// options restrict the match.
 const PLAIN_MODULES: [&str; 8] = [
     "tcp",
     "udp",

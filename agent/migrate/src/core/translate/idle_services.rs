@@ -32,7 +32,8 @@ impl Builder<'_> {
                 let node_volumes = self.options.volumes.get(&node.id)?;
                 Some(volumes.iter().any(|volume| node_volumes.contains(volume)))
             };
-            // Slot 1 is assumed to exist. A higher slot counts only if a host lists one of its volumes.
+            // A node whose volumes are unknown may have the data of slot 1, because every service has that
+            // slot. For a higher slot, a node counts only if it lists one of the slot's volumes.
             let may_have =
                 |node: &&Node| meets_constraints(spec, node) && has_volume(node).unwrap_or(slot == 1);
             let hosts: Vec<&Node> = old.nodes.iter().filter(may_have).collect();

@@ -30,8 +30,9 @@ impl Builder<'_> {
                 self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // Set `import` only after importing the history. Otherwise the historical tasks would trigger the
-            // service's start-up period.
+            // Set `import` only after importing the task history. The start-up period, in which an imported
+            // service's tasks may fail, begins when its first task is assigned. A task from the history must
+            // not begin that period.
             if let Some(mut created) = self.state.services.edit(&service.id) {
                 created.import = Some(import);
             }
@@ -60,7 +61,8 @@ impl Builder<'_> {
                 rollback: false,
             }))?;
         }
-        // Validate the previous spec here, because a rollback checks only that it fits the swarm's state.
+        // Validate the previous spec now. A later rollback to that spec does not validate it, and checks only
+        // that it fits the swarm's state.
         let is_valid = |spec: &ServiceSpec| {
             let id = id.clone();
             let spec = spec.clone();

@@ -102,7 +102,8 @@ fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
     }
     container.isolation = "default".to_string();
     spec.task.runtime = "container".to_string();
-    // The counter only records how often an update was forced in this swarm, so it is not comparable.
+    // `force_update` counts the forced updates in one swarm, so comparing it between two swarms is
+    // meaningless.
     spec.task.force_update = 0;
     spec
 }
@@ -153,7 +154,7 @@ pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     service_defaults::insert(&mut spec);
     spec.endpoint.get_or_insert_default();
-    // Docker Swarm knows only the image's tag.
+    // Ignore `local_image`, which only Skep has. Docker Swarm knows the image only by its tag.
     spec.task.container.local_image = None;
     if desired.task.container.registry_auth.is_none() {
         spec.task.container.registry_auth = None;

@@ -4,7 +4,7 @@
 use skep_model::*;
 use skep_orchestrator::network::{allow_list, encryption};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::{cron, devices, floating_ip, gateway, placement_labels, secret_config};
+use skep_orchestrator::{cron, device_label, floating_ip, gateway, placement_labels, secret_config};
 
 use super::normalized::NormalizedState;
 use super::scope::Scope;
@@ -58,7 +58,7 @@ pub fn add_notes(
                 format!("it no longer runs by the schedule {schedule}"),
             );
         }
-        if spec.task.container.labels.contains_key(devices::LABEL) {
+        if spec.task.container.labels.contains_key(device_label::LABEL) {
             lose(
                 Loss::Features,
                 "Docker's Swarm mode gives it no devices".to_string(),

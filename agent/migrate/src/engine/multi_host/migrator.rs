@@ -235,8 +235,8 @@ impl Migrator {
         let mut docker = self
             .reader
             .translate(&old, node_named(&old, &self.record.local_id))?;
-        // A job that Skep has imported counts as migrated. The old swarm keeps finished jobs only for an
-        // undo.
+        // Leave out the jobs that Skep has imported, so that they count as migrated. Docker Swarm still has
+        // such a finished job only so that an undo need not create it again.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
         for (id, placements) in serving_swarm::service_nodes_in_docker(&old) {

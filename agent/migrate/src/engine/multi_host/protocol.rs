@@ -1,6 +1,6 @@
 //! The requests that `skep migrate` sends to each host, and their responses. `connection.rs` sends them, and
-//! `serve.rs` handles them. All hosts run the same version, so this format may change freely. Requests and
-//! responses contain secrets, and are never logged.
+//! `request_handler.rs` handles them. All hosts run the same version, so this format may change freely.
+//! Requests and responses contain secrets, and are never logged.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use skep_host::say;
 use skep_model::{Availability, Command, NodeId, NodeState, Role, ServiceId, TaskState};
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, is_job};
 use skep_orchestrator::{snapshot, unmigrated_nodes};
 use tokio::time::sleep;
@@ -102,7 +102,7 @@ impl Migrator {
         let mut observed = self.refresh().await?;
         if observed.hosts_in(Swarm::Docker).contains(&self.record.local_id) {
             self.demote(&observed, &hosts).await?;
-            // A user may have deployed since this step began.
+            // Read the swarms again, because a user may have deployed services since this step began.
             observed = self.refresh().await?;
             let leaving = observed.migration_state(&self.record).leaving_with(&hosts);
             services.extend(leaving.into_iter().flat_map(|group| group.services));
@@ -145,8 +145,9 @@ impl Migrator {
         sealed_state.delete()
     }
 
-    /// Updates the services that run in both swarms. After the last host, imports everything that the old
-    /// swarm still has, because a user may have deployed during the step.
+    /// Copies the services that run in both swarms from Docker Swarm to Skep. After the last host
+    /// (`is_last`), imports everything that Docker Swarm still has instead, because a user may have deployed
+    /// services during the step.
     async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let old = &observed.docker.backup.state;

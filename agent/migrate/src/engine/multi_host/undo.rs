@@ -14,7 +14,7 @@ use skep_common::disk;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_model::{Availability, NodeId, NodeSpec, NodeState, Role};
-use skep_orchestrator::backup::Backup;
+use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
@@ -30,7 +30,7 @@ use crate::engine::engine_api::EngineApi;
 use crate::engine::options::ConsentOptions;
 use crate::engine::prune_holds::NOT_ALL_RUNNING;
 use crate::engine::retry::retry;
-use crate::engine::reverse_sync;
+use crate::engine::undo_writer;
 
 type Names = BTreeSet<String>;
 
@@ -85,7 +85,7 @@ impl Migrator {
             consent.yes,
             "The services that run in Skep stop, and start again in Docker Swarm. Continue?",
         )?;
-        // A user may have deployed while the prompt was waiting.
+        // Plan again, because a user may have deployed services while the prompt was waiting.
         let (backup, only, difference) = self.plan_undo().await?;
         check(&difference)?;
         SealedState::beside(&self.swarm_dir).store(&backup)?;
@@ -142,8 +142,9 @@ impl Migrator {
                 .context("the sealed copy of the services is gone")?;
             let missing = missing_services(&backup.state, services);
             copy_services(&mut backup.state, &sealed.state, &missing);
-            // Keep the saved node id. If the power fails before the record says `Undoing`, the interrupted
-            // migration step must be able to resume from the new saved state.
+            // Keep the node id of the state that is already on disk, which names the host that creates Skep's
+            // swarm. If the power fails before the record says `Undoing`, the interrupted migration step
+            // resumes from `backup`, and needs that id.
             backup.node_id = sealed.node_id;
         }
         let gone = backup
@@ -171,13 +172,14 @@ impl Migrator {
         self.restore_nodes().await?;
         say!("  starting the services in Docker Swarm");
         let compare = || difference(&backup.state, &self.read_old()?, only);
-        reverse_sync::write_with_retry(&engine_socket(None), compare).await?;
+        undo_writer::write_with_retry(&engine_socket(None), compare).await?;
         Ok(backup)
     }
 
     async fn clean_up(&mut self) -> anyhow::Result<()> {
         self.stop_forwarding().await?;
-        // Remove the record first. Without it, nothing needs the saved state.
+        // Remove the migration's record before the saved state, because a command that finds the record needs
+        // that state.
         let path = MigrationRecord::path(&self.swarm_dir);
         disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;
         SealedState::beside(&self.swarm_dir).delete()
@@ -272,8 +274,9 @@ impl Migrator {
             Some(format!("{} is not ready in Docker Swarm", host.name))
         };
         self.wait_until(SWARM_TIMEOUT, not_ready).await?;
-        // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task
-        // starts meanwhile, which keeps the hosts responsive.
+        // Promote the old managers one at a time, because Docker can fail if two managers join at once
+        // (swarmkit issue 2196). No task starts during the promotions, so the hosts are not busy and respond
+        // quickly.
         let managers = self.record.hosts.iter().filter(|host| host.is_manager());
         for host in managers.filter(|host| host.id != local_id) {
             say!("  making {} a manager of Docker Swarm", host.name);

@@ -5,7 +5,7 @@ use skep_ebpf_loader::FlowUsage;
 use skep_host::core::prometheus::{TextEncoder, seconds};
 use skep_model::{NodeUsageStats, PolicyViolation};
 
-use super::usage::Usage;
+use super::service_usage::Usage;
 use crate::stats::core::InterfaceStats;
 
 /// A certificate's validity period, in Unix seconds.
@@ -138,7 +138,7 @@ fn services(text: &mut TextEncoder, usage: &Usage) {
     for (service, totals) in &usage.services {
         cpu.add(&[("service", service)], seconds(totals.cpu));
     }
-    type Value = fn(&super::usage::ServiceUsage) -> u64;
+    type Value = fn(&super::service_usage::ServiceUsage) -> u64;
     let bytes: [(&str, &str, Value); 4] = [
         (
             "skep_service_network_receive_bytes_total",

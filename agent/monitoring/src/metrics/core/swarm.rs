@@ -14,7 +14,7 @@ use skep_orchestrator::health::{self, HealthIssue};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
 
-use super::access::unique_names;
+use super::access_and_targets::unique_names;
 
 /// The inputs of the swarm metrics that are not part of the replicated cluster state.
 #[derive(Clone, Debug, Default)]
@@ -36,8 +36,8 @@ impl ManagerMetrics {
     }
 }
 
-/// Counts failed tasks. `update` must be called regularly, because the managers keep only the latest tasks of
-/// each slot.
+/// Counts failed tasks. `update` must be called regularly: the managers keep only the latest tasks of each
+/// slot, so a failed task that is deleted between two calls is never counted.
 #[derive(Debug, Default)]
 pub struct TaskFailures {
     seen: BTreeSet<TaskId>,

@@ -19,8 +19,8 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 /// the other node has time to start its own test. If the other node's requests then arrive, this node knows
 /// that only the outgoing direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
-/// The incoming direction counts as broken if nothing arrives for this long. The other node retests a broken
-/// path at least this often.
+/// The incoming direction counts as broken if no packet arrives for this long. If that direction worked, a
+/// packet would arrive within this time, because the other node keeps retesting a broken path.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the other node sends the same request this many times, this node's responses are not reaching it.
 const REPEAT_THRESHOLD: u32 = 3;
@@ -61,7 +61,7 @@ pub struct PathCheck {
 
 impl PathCheck {
     /// Creates the check for one path. Set `is_established` if the other node has been up for a while. Such a
-    /// node might not be testing the path at the same time.
+    /// node may not be sending tests now, so its silence does not show that the incoming direction is broken.
     pub fn new(now: Duration, interval: Duration, is_established: bool) -> Self {
         Self {
             due: now,

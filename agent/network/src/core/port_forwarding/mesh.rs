@@ -47,8 +47,9 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         };
         let networks = match ports.iter().find(admits_more) {
             None => allowed.union(&hosts).networks(),
-            // Refuse connections that other hosts forward. Those hosts enforce an older, wider allow list.
-            // They also masquerade the client, so this host cannot check its address.
+            // The forwarding hosts still enforce an older allow list, which admits more clients than this
+            // host's list. They also masquerade the clients, so this host cannot check a client's address.
+            // Therefore refuse all connections from those hosts.
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),

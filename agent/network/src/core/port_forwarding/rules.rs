@@ -196,8 +196,8 @@ fn forward_rules(host: &HostTable, port: &ForwardedPort, targets: &[Ipv4Addr]) -
     rules
 }
 
-/// Returns the chains that prevent a connection from being forwarded twice, respond to tests, and route
-/// replies.
+/// Returns the chains for packets from other hosts. The chains keep a connection from being forwarded twice,
+/// respond to health checks on [`TEST_PORT`], and route replies back through the forwarding host.
 fn inbound_chains(host: &HostTable) -> String {
     let is_masqueraded = format!("ip saddr {} ip ttl > 128", nft_set(&host.table.hosts));
     let mut first = vec!["fib daddr type != local return".to_string()];
@@ -298,8 +298,9 @@ fn loopback_chains(local_address: Ipv4Addr, forwards: &[&PortForward<'_>]) -> St
     .concat()
 }
 
-/// Derives each UDP port's conntrack zone from its target hosts. Otherwise a UDP flow that never pauses would
-/// stay with its old host forever. When the zone changes, the kernel treats the flow as new.
+/// Returns the rules that put each UDP port into a conntrack zone that is derived from the port's target
+/// hosts. When the targets change, the zone changes too, and the kernel treats existing flows as new.
+/// Otherwise a UDP flow that never pauses would stay with its old host forever.
 fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
     let zone = |targets: &[Ipv4Addr]| {
         let mix = |hash: u32, target: &Ipv4Addr| {

@@ -50,8 +50,8 @@ pub struct ForwardedPort {
     /// list.
     #[serde(with = "skep_model::address::network_texts")]
     pub allowed: Vec<IpNet>,
-    /// Whether the task must see the client's address. If so, the port is forwarded only to hosts that can
-    /// receive that address.
+    /// Whether the task must see the client's address. If so, the port is forwarded only to hosts that
+    /// packets can reach with the client's address as their source.
     pub needs_address: bool,
 }
 

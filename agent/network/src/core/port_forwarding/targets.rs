@@ -1,5 +1,5 @@
-//! Chooses the hosts that get the connections of a forwarded port, and lists the tests that this choice
-//! needs. `agent/migrate/src/port_forwarding/health_check.rs` runs them.
+//! Chooses the hosts that get the connections of a forwarded port, and lists the health checks (TCP
+//! connection tests) that this choice needs. `agent/migrate/src/port_forwarding/health_check.rs` runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -32,8 +32,8 @@ pub enum ConnectResult {
 pub struct TargetHealth {
     /// The last result of each test, and the number of timeouts since.
     results: BTreeMap<ConnectTest, (ConnectResult, u8)>,
-    /// The hosts that have responded to a test with a spoofed source address. The result depends only on the
-    /// network, so that test is not repeated.
+    /// The hosts that have responded to a test with a spoofed source address. The test is not repeated for
+    /// these hosts, because its result depends only on the network.
     transparent_hosts: BTreeSet<Ipv4Addr>,
 }
 
@@ -73,12 +73,13 @@ impl TargetHealth {
         }
     }
 
-    /// The hosts with the best test results. If the tests time out for every host, all hosts are returned,
-    /// because a firewall may drop the tests but not real traffic.
+    /// Returns the port's target hosts that have the best results in the connection tests. If the tests time
+    /// out for every host, all hosts are returned, because a firewall may drop the tests but not real
+    /// traffic.
     ///
-    /// The result can be empty for a port that needs the client's address: no host can receive that address,
-    /// or none serves the port. This host then serves the port itself, because the task may have moved here
-    /// since the table was built.
+    /// The result can be empty for a port that needs the client's address. That happens if no host both
+    /// serves the port and receives packets with a client's source address. This host then serves the port
+    /// itself, because the task may have moved here since the table was built.
     pub fn targets(&self, host: &HostTable, port: &ForwardedPort) -> Vec<Ipv4Addr> {
         let rank = |target: Ipv4Addr| {
             let result = |test: ConnectTest| {
@@ -87,8 +88,8 @@ impl TargetHealth {
                     .map_or(ConnectResult::TimedOut, |(result, _)| *result)
             };
             let [service_result, host_result] = tests_for(host, port, target).map(result);
-            // A successful connection to the host's test port ranks no higher than `Refused`. Docker Swarm
-            // itself may listen there, which says nothing about the service.
+            // A successful connection to `TEST_PORT` shows only that the host is up, because Docker Swarm
+            // itself may listen on that port. So it ranks no higher than `Refused`.
             service_result.max(host_result.min(ConnectResult::Refused))
         };
         let is_eligible = |target: &Ipv4Addr| {
@@ -119,8 +120,9 @@ impl TargetHealth {
     }
 }
 
-/// Returns two tests: one for the service and one for its host. In a routing mesh, a single TCP port is
-/// tested on behalf of all ports that have the same targets.
+/// Returns two connection tests of `target`: one for the service's port, and one for the host's `TEST_PORT`.
+/// Ports of the routing mesh that have the same targets share the first test, which uses one of their TCP
+/// ports.
 fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [ConnectTest; 2] {
     let this_port = Some(port).filter(|port| port.needs_address);
     let mut similar = this_port

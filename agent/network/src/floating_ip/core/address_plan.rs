@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::core::floating_ips::Placements;
+use crate::core::floating_ip_placement::Placements;
 
 /// Skep's addresses and routes on this node, each with its interface index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub enum Change {
     RemoveRoute(u32, IpNet),
 }
 
-/// Plans the changes that give this node exactly the addresses in `active` (lease indexes). Existing
-/// addresses are renewed. Addresses expire unless they are renewed, so that they disappear when the agent
-/// dies.
+/// Plans the changes that leave this node with exactly the floating IPs whose lease indexes are in `active`.
+/// Addresses that are already installed are renewed. They have a limited lifetime, so that they disappear
+/// when the agent dies.
 pub fn plan_changes(placements: &Placements, active: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
     let mut desired = Installed::default();
     for (index, placement) in placements {
@@ -68,7 +68,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::floating_ips::{Interface, Placement};
+    use crate::core::floating_ip_placement::{Interface, Placement};
 
     fn placements(routed: &[bool]) -> Placements {
         let placement = |(n, &routed): (usize, &bool)| {

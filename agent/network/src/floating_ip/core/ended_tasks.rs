@@ -7,9 +7,9 @@ use skep_model::{Assignments, TaskId, TaskState, TaskStatus};
 
 use crate::core::datapath_tables::task_hash;
 
-/// Returns the hashes of the tasks that other nodes must stop using. The managers remove a task from the
-/// assignments once they know that it has ended. Tasks that are being stopped count too, because they keep
-/// receiving the packets of their connections until they are removed.
+/// Returns the hashes of this node's ended or unhealthy tasks, or of all its tasks if `is_shutting_down`. A
+/// task is listed until the managers remove it from the assignments. That includes a task that the managers
+/// already want stopped, because other nodes keep sending it the packets of its open connections.
 pub fn ended_task_hashes(
     assignments: &Assignments,
     statuses: &BTreeMap<TaskId, TaskStatus>,

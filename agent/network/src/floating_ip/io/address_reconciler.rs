@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::core::floating_ips::Placements;
+use crate::core::floating_ip_placement::Placements;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::address_plan::{Change, plan_changes};
 use crate::floating_ip::io::interface_addresses::Interfaces;
@@ -73,8 +73,8 @@ struct Worker {
     sources: Sources,
     liveness: Liveness,
     interfaces: Interfaces,
-    /// The interface of each floating IP, as of the last refresh. The kernel's map may still have entries for
-    /// these addresses.
+    /// The interface of each floating IP, as of the last refresh. It is kept to find the addresses that have
+    /// been removed since, and to delete them from the eBPF map of active nodes.
     placements: Placements,
     /// Indexes of the leases that this node held at the last refresh.
     own_leases: BTreeSet<u32>,
@@ -175,8 +175,8 @@ impl Worker {
         result
     }
 
-    /// Clears the dead-node marks that a previous agent left in the kernel. A mark is cleared once the node
-    /// responds. The mark stays if this agent's probes also find the node dead.
+    /// Clears the dead-node marks that a previous agent left in the eBPF map. A node's mark is cleared once
+    /// the node responds to a probe. The mark stays if this agent's probes also find the node dead.
     fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -17,7 +17,7 @@ use skep_failover::{LeaseStatus, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::core::floating_ips::Interface;
+use crate::core::floating_ip_placement::Interface;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{announcement_delay, announcements};
 use crate::floating_ip::io::provider::{Lease, Leases};
@@ -72,8 +72,8 @@ impl Sink for NodeSink {
     fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>) {
         let local_ingress = self.local_ingress.borrow().clone();
         let Some(placement) = local_ingress.placements.get(&index) else {
-            // The managers have removed the address, and the address reconciler has removed it from the
-            // kernel's map.
+            // The floating IP has no placement, because the managers have removed it. The address reconciler
+            // deletes its entry from the eBPF map.
             self.end_lease(index);
             self.announced.remove(&index);
             return;
@@ -136,8 +136,8 @@ impl Sink for NodeSink {
 
 impl NodeSink {
     fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
-        // `now` is read before the monotonic clock, so that a pause between the two readings can only shorten
-        // the lease.
+        // `until_ns` is a time on the monotonic clock, and is converted to an `Instant`. `now` is read first,
+        // so that a pause between the two clock readings can only shorten the lease.
         let now = Instant::now();
         let expires = match monotonic() {
             Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
@@ -154,8 +154,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Notify the receivers only if the previous lease was missing or expired. While a lease is valid,
-            // no receiver waits for its renewal.
+            // Notify the channel's receivers only if the previous lease was missing or expired. A receiver
+            // waits for a renewal only in those cases.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

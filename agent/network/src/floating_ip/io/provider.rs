@@ -158,8 +158,8 @@ impl Reconciler {
             backoff.reset();
             self.report(ProviderState::Assigned, "").await;
             if Instant::now() < settles_at {
-                // The interval grows, so that a conflict with another controller does not exhaust the rate
-                // limit.
+                // The interval grows with each recent move. Otherwise, a fight with another program that
+                // keeps moving the address would exhaust the provider's rate limit.
                 sleep(CHECK_INTERVAL.min(SETTLE_INTERVAL * recent_moves.max(1))).await;
             } else {
                 recent_moves = 0;

@@ -14,7 +14,7 @@ use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::core::floating_ips::Interface;
+use crate::core::floating_ip_placement::Interface;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{ARP_FRAME_LEN, arp_request, parse_arp_reply};
 use crate::floating_ip::io::raw_socket::{RawSocket, RawSocketError};

@@ -1,6 +1,7 @@
 //! Builds the configuration (the *feed*) for this node's gateway. The feed lists the services that have
-//! routes, with their reachable tasks. If a label contains a host name, the feed has that host's addresses.
-//! The feed also says why a service is unreachable, for example "is on no overlay network".
+//! routes, with their reachable tasks. It has the addresses of the services and containers that gateway
+//! labels refer to by name. The feed also says why a service is unreachable, for example "is on no overlay
+//! network".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -48,7 +48,8 @@ pub async fn run(
     mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
     stats: watch::Sender<GatewayStats>,
 ) {
-    // `wait_for` succeeds on a closed channel if the last value matches. `has_changed` fails on it.
+    // `has_changed` ends the loop when the channel closes. `wait_for` alone would not, because it succeeds on
+    // a closed channel if the last value matches.
     while config.wait_for(Option::is_some).await.is_ok() && config.has_changed().is_ok() {
         if let Err(error) = serve(&files, config.clone(), &stats).await {
             tracing::warn!(error = %chain(&error), "cannot send configuration changes to this node's gateway");

@@ -1,7 +1,7 @@
 //! Gets a task's image from a registry or from another node, or builds it if it is built in. Decides when to
 //! pull an image again, and when a failed pull rejects the task ("No such image").
 
-use skep_docker::engine::{EngineError, builtin_images, image};
+use skep_docker::engine::{EngineError, builtin_images, image_pull};
 use skep_host::error_format::chain;
 use skep_model::{NodeId, TaskAssignment};
 use skep_volume::FetchImage;
@@ -18,7 +18,7 @@ impl Worker {
             .has_image(spec.engine_image())
             .await
             .map_err(reject_or_retry)?;
-        if present && (spec.local_image.is_some() || image::is_pinned(&spec.image)) {
+        if present && (spec.local_image.is_some() || image_pull::is_pinned(&spec.image)) {
             return Ok(());
         }
         if let Some(local) = &spec.local_image {
@@ -42,7 +42,7 @@ impl Worker {
             }
             _ => return Ok(()),
         };
-        let name = image::with_tag(&spec.image);
+        let name = image_pull::with_tag(&spec.image);
         Err(rejected(format!("No such image: {name} ({reason})")))
     }
 

@@ -13,7 +13,7 @@ use skep_volume::identity::prepare::blocking_restore;
 
 use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network};
 use crate::core::plan::{LISTEN_DEADLINE_MS, is_gateway};
-use crate::io::sockets;
+use crate::io::container_sockets;
 use crate::reconciler::etc_files::{self, HostsError};
 
 /// Docker's error if another container on the node already has the IP address (moby
@@ -193,7 +193,7 @@ impl Worker {
             loop {
                 tick.tick().await;
                 // If the process is gone, there is nothing to wait for.
-                let Ok(sockets) = sockets::read_for_process(pid).await else {
+                let Ok(sockets) = container_sockets::read_for_process(pid).await else {
                     return;
                 };
                 let all = ports.iter().all(|p| sockets.listening.contains(p));

@@ -8,7 +8,7 @@ use skep_model::desired_state::DesiredState;
 
 use super::{Outcome, Worker, retry, uses_host_network};
 use crate::core::plan::Millis;
-use crate::io::sockets;
+use crate::io::container_sockets;
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ impl Worker {
         let drained = async {
             loop {
                 tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-                match sockets::read_for_process(pid).await {
+                match container_sockets::read_for_process(pid).await {
                     Ok(sockets) if sockets.open_connections > 0 && !should_skip_drain() => {}
                     // If the process is gone, there is nothing to wait for.
                     Ok(_) | Err(_) => return,

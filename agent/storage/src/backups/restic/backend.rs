@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
-use crate::backups::record::Activity;
+use crate::backups::backup_metadata::Activity;
 use crate::backups::storage::Storage;
 use crate::error::Error;
 

@@ -11,7 +11,7 @@ use rustic_core::{ReadSource, ReadSourceEntry, ReadSourceOpen, RusticResult};
 
 use super::backend::Backend;
 use super::metadata::to_restic_node;
-use crate::backups::source::SourceFile;
+use crate::backups::source_files::SourceFile;
 use crate::error::Error;
 
 /// The files of the backup in progress.

@@ -8,7 +8,7 @@ use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use serde_json::json;
 
-use crate::backups::source::SourceFile;
+use crate::backups::source_files::SourceFile;
 use crate::core::entry::{Kind, Time};
 use crate::core::wire::{Attributes, Xattr};
 use crate::error::Error;

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::core::blocks::SPAN_SIZE;
-use crate::core::index::{Id, Index};
+use crate::core::standby_index::{Id, Index};
 use crate::core::wire::Body;
 use crate::error::Error;
 use crate::io::content::data_ranges;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use skep_common::{disk, if_found};
 
-use crate::core::index::Index;
+use crate::core::standby_index::Index;
 use crate::error::Error;
 use crate::io::connection::CancelCheck;
 use crate::io::content::data_ranges;
@@ -144,8 +144,8 @@ fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> R
             "{} is missing or has a wrong size",
             path.display()
         ))),
-        // An incomplete first copy is never synced, so files may be missing. The session compares the
-        // contents anyway.
+        // The first copy is not synced to disk until it is complete, so a crash may have lost this file.
+        // Recreate it with the right size. The next session compares the contents, and sends what differs.
         None => {
             let file = File::options()
                 .write(true)

@@ -19,8 +19,8 @@ const FREEZE_MARGIN: Duration = Duration::from_secs(10);
 pub enum Verdict {
     Run,
     Freeze,
-    /// A standby has taken over. The tasks must not even shut down gracefully, because clients could reach
-    /// them meanwhile.
+    /// A standby has taken over, so the tasks are killed. They get no graceful shutdown, because clients
+    /// could reach them during it.
     Kill,
 }
 
@@ -34,7 +34,8 @@ pub struct LeaseClient {
     /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,
     refusals: BTreeSet<String>,
-    /// When the lease of an earlier epoch expires. This time applies only until the current epoch is granted.
+    /// The expiry time that was carried over from the previous epoch (version of the lease's terms). It
+    /// applies only until the witnesses grant the current epoch.
     inherited: Option<Duration>,
 }
 

@@ -22,7 +22,7 @@ pub enum Kind {
 
 /// A request or a response. A response echoes the request, with a different `kind`.
 #[derive(Clone, PartialEq, prost::Message)]
-#[prost(prost_path = "skep_model::wire")]
+#[prost(prost_path = "skep_model::prost_shim")]
 pub struct Message {
     #[prost(enumeration = "Kind", tag = "1")]
     pub kind: i32,

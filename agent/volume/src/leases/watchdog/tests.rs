@@ -7,8 +7,8 @@ use skep_model::SECOND;
 use tempfile::TempDir;
 
 use super::*;
-use crate::leases::config::LeaseConfig;
 use crate::leases::core::witness::Witness;
+use crate::leases::watchdog_files::LeaseConfig;
 use crate::test_timeline::Timeline;
 
 /// The witness is unreachable from second 10 to second 100. Docker hangs from second 10 on.

@@ -1,6 +1,6 @@
 //! Builds the swarm's JSON for `GET /swarm` and `docker info`. It has the settings, default address pools,
-//! subnet size, data path port and root certificate (`TLSInfo`). `control/model/src/cluster.rs` defines the
-//! settings and their defaults.
+//! subnet size, data path port and root certificate (`TLSInfo`). `control/model/src/cluster_spec.rs` defines
+//! the settings and their defaults.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use skep_model::{ClusterId, ClusterSpec};
 use skep_orchestrator::ipam::DEFAULT_POOL;
-use skep_orchestrator::root_ca;
+use skep_orchestrator::trusted_roots;
 
 use super::MetaDto;
 
@@ -37,7 +37,7 @@ impl From<&skep_model::Cluster> for ClusterInfo {
             spec: cluster.spec.with_defaults(),
             // During a rotation, nodes trust the old root, but the new root signs their certificates (moby
             // daemon/cluster/convert/swarm.go).
-            tls_info: tls_info(&cluster.root_ca_cert, root_ca::signing(cluster)),
+            tls_info: tls_info(&cluster.root_ca_cert, trusted_roots::signing(cluster)),
             root_rotation_in_progress: cluster.root_rotation.is_some(),
             default_addr_pool: cluster.default_address_pools_set.then(|| {
                 match cluster.default_address_pools.as_slice() {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_model::{NodeSpec, Platform, Resources, StringEnum};
 use skep_orchestrator::network::connectivity;
-use skep_orchestrator::{clock_skew, root_ca, unmigrated_nodes};
+use skep_orchestrator::{clock_skew, trusted_roots, unmigrated_nodes};
 
 use super::cluster::tls_info;
 use super::{Labels, MetaDto, is_empty};
@@ -88,8 +88,8 @@ pub struct TlsInfos {
     /// The `TLSInfo` of a node that still trusts an old root, because it has not renewed its certificate
     /// since a rotation ended.
     outdated: Value,
-    /// The digest of the new root, and the `TLSInfo` of nodes whose certificates that root has signed. Only
-    /// set during a rotation.
+    /// Only set while the root certificate is rotated. Holds the digest of the new root, and the `TLSInfo` of
+    /// a node that already has a certificate from the new root.
     rotated: Option<(Vec<u8>, Value)>,
 }
 
@@ -98,10 +98,15 @@ impl TlsInfos {
         let current = cluster.root_ca_cert.as_str();
         let rotation = cluster.root_rotation.as_ref();
         TlsInfos {
-            root_digest: root_ca::digest(current),
+            root_digest: trusted_roots::digest(current),
             trusting: tls_info(current, current),
             outdated: tls_info("", current),
-            rotated: rotation.map(|new| (root_ca::digest(&new.ca_cert), tls_info(current, &new.ca_cert))),
+            rotated: rotation.map(|new| {
+                (
+                    trusted_roots::digest(&new.ca_cert),
+                    tls_info(current, &new.ca_cert),
+                )
+            }),
         }
     }
 

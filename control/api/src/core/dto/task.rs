@@ -120,8 +120,8 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
     }
 }
 
-/// Returns the task's container status. As in Swarm, a rejected task gets an empty status, because Ansible's
-/// `docker_swarm_info` fails if the field is missing.
+/// Returns the task's container status. A rejected task without a container gets an empty status, as in
+/// Swarm. Ansible's `docker_swarm_info` would fail if the field were missing.
 fn container_status(status: &skep_model::TaskStatus) -> Option<ContainerStatus> {
     let empty = (status.state() == TaskState::Rejected).then(skep_model::ContainerStatus::default);
     let container = status.container.clone().or(empty)?;

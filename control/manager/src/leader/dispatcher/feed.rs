@@ -1,14 +1,14 @@
 //! Sends each connected node the changes to its assignments, in rounds. Paces the rounds, and limits how many
-//! nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/catalog.rs` holds
-//! the assignments.
+//! nodes receive their complete assignment set at a time.
+//! `control/orchestrator/src/assign/incremental_cache.rs` holds the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_model::*;
-use skep_orchestrator::assign::catalog::Catalog;
-use skep_orchestrator::assign::view::View;
+use skep_orchestrator::assign::incremental_cache::Catalog;
+use skep_orchestrator::assign::node_view::View;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -149,8 +149,8 @@ impl Feed {
                 tokio::task::yield_now().await;
             }
         }
-        // Check again for tasks to release. A node that needed no message is now up to date, but sends no
-        // acknowledgement.
+        // Check again whether any task may now stop. A node that needed no message in this round is up to
+        // date, but will send no acknowledgement that would trigger this check.
         if !self.catalog.withdrawn().is_empty() && self.release(&dispatcher.subscribers()) {
             dispatcher.wake.notify_one();
         }
@@ -215,7 +215,8 @@ impl Dispatcher {
     fn sync_with_state(&self, old: &ClusterState, state: &ClusterState) {
         let mut inner = self.inner.lock();
         inner.set_heartbeat_period(heartbeat_period(state));
-        // A removed node can still send heartbeats for a moment, so also compare the node counts.
+        // A removed node can still send heartbeats for a moment, which adds it to `last_heartbeats` again. So
+        // also clean up if that map has more nodes than the state.
         if old.nodes.changes_to(&state.nodes).next().is_some()
             || inner.last_heartbeats.len() > state.nodes.len()
         {

@@ -9,15 +9,15 @@ use tokio::time::Instant;
 
 /// The interval between liveness checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// A longer gap between two ticks counts as a stall: this manager was starved of CPU time. A stall delays the
-/// nodes' heartbeats by the same amount.
+/// If two liveness checks are further apart than this, the gap counts as a stall: this manager was starved of
+/// CPU time. A stall delays the nodes' heartbeats by the same amount.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// A longer gap between two ticks counts as a suspension: this manager did not run at all, for example
-/// because its virtual machine was paused.
+/// If two liveness checks are further apart than this, the gap counts as a suspension: this manager did not
+/// run at all, for example because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
-/// The extra time that a late node gets for each other late node. With this value, a new leader has to open
-/// only 20 sessions per second.
+/// The extra time that a late node gets for each other late node. When all nodes reconnect to a new leader,
+/// none times out as long as the leader opens 20 sessions per second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the

@@ -1,7 +1,7 @@
 //! Tests the loops that finish a rotation of the probe key or the root certificate, raise the swarm's feature
 //! level, or delete the old contents of secrets.
 
-use skep_orchestrator::root_ca;
+use skep_orchestrator::trusted_roots;
 
 use super::*;
 use crate::leader::{probe_key, root_rotation, secret_revision_gc, upgrade};
@@ -71,7 +71,9 @@ fn rotating() -> Arc<Script> {
 }
 
 fn renew(log: &Script, node_id: &str) {
-    log.edit_node(node_id, |node| node.issuer_digest = root_ca::digest(NEW_ROOT));
+    log.edit_node(node_id, |node| {
+        node.issuer_digest = trusted_roots::digest(NEW_ROOT)
+    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use redb::Database;
 use skep_common::{FileContext, default_if_not_found, disk};
 
-use super::disk::LogError;
+use super::tables::LogError;
 
 const CACHE_BYTES: usize = 16 << 20;
 

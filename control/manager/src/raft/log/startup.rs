@@ -4,7 +4,7 @@
 
 use openraft::{CommittedLeaderId, EntryPayload};
 
-use super::disk::{Shared, VOTE, database_error};
+use super::tables::{Shared, VOTE, database_error};
 use super::writer::{append, purge, put_meta};
 use super::{LogError, LogStore};
 use crate::raft::record::*;

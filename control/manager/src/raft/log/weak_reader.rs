@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use super::LogError;
-use super::disk::Shared;
+use super::tables::Shared;
 use crate::raft::types::*;
 
 /// A reader that does not keep the log open. It returns no data once the store is closed.

@@ -12,7 +12,7 @@ use redb::WriteTransaction;
 use tokio::sync::oneshot;
 
 use super::LogError;
-use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database_error};
+use super::tables::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database_error};
 use crate::raft::record::*;
 use crate::raft::types::*;
 

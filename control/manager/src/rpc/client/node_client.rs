@@ -189,7 +189,7 @@ impl NodeClient {
     }
 
     /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid
-    /// until the new one is used for the next renewal. The caller should test the new certificate with
+    /// until the node renews again with the new certificate. The caller should test the new certificate with
     /// [`Self::verify_identity`], then store and publish it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
         let (key_pem, csr_pem) = generate_csr()?;

@@ -4,7 +4,7 @@
 use super::disk_rollback::{Stopped, copy_all};
 use super::*;
 use crate::run::integrity::{begin, unfinished_step};
-use crate::run::membership_change::Step;
+use crate::run::membership_step::Step;
 
 fn refusal(directory: &std::path::Path) -> String {
     load(directory, None).err().unwrap().to_string()

@@ -1,8 +1,8 @@
 //! Tests restoring backups at another address, including old backups, locked backups, and restores that fail
 //! or crash.
 
-use skep_orchestrator::backup::{Backup, BackupKey};
-use skep_orchestrator::restore::Host;
+use skep_orchestrator::backup_file::{Backup, BackupKey};
+use skep_orchestrator::restored_state::Host;
 use skep_orchestrator::state::ClusterState;
 
 use super::*;

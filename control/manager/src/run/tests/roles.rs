@@ -1,6 +1,6 @@
 //! Tests promotion, demotion, a new root certificate, locked managers, and a manager that continues alone.
 
-use skep_orchestrator::root_ca;
+use skep_orchestrator::trusted_roots;
 
 use super::*;
 use crate::ca::UnlockKey;
@@ -152,7 +152,7 @@ async fn root_rotation_completes_when_all_nodes_renewed() {
     assert_eq!(cluster.root_ca_cert, new_root.root_pem);
     assert_eq!(
         token::parse(&cluster.worker_token).unwrap().to_vec(),
-        root_ca::digest(&new_root.root_pem)
+        trusted_roots::digest(&new_root.root_pem)
     );
     let (_, _, joined) = two.join_as(&cluster.worker_token).await;
     assert_eq!(joined.unwrap().identity.root_pem, new_root.root_pem);

@@ -7,14 +7,14 @@ use skep_model::id::object_id;
 use skep_model::*;
 
 use crate::apply::context::ApplyContext;
-use crate::root_ca::digest;
 use crate::state::ClusterState;
+use crate::trusted_roots::digest;
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
 
-/// The max number of slots in a volume's `users`. A job may have many more slots. For a slot that is not
-/// listed, its task history keeps it on its node.
+/// The max number of slots that a volume record lists in `users`. A job may have many more slots. A slot that
+/// is not listed still stays with its data, because its earlier tasks show on which node it ran.
 const MAX_USERS: usize = 256;
 
 pub fn update(state: &mut ClusterState, id: &VolumeId, change: impl FnOnce(&mut VolumeRecord)) {

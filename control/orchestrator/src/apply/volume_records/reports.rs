@@ -8,8 +8,8 @@ use skep_model::*;
 use super::lifecycle::{establish, relocate, transfer_replications, update};
 use crate::apply::context::{ApplyContext, ApplyResult};
 use crate::state::{By, ClusterState};
-use crate::volume_data::records::decision::{is_unavailable, pending_scan};
 use crate::volume_data::records::lookup;
+use crate::volume_data::records::start_decision::{is_unavailable, pending_scan};
 
 /// The highest plausible generation in a node's report. Generations come from Raft indexes, so a higher value
 /// is forged, and incrementing it could overflow.
@@ -33,8 +33,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
     Ok(Applied::default())
 }
 
-/// Updates the volumes' `replicas` from the markers that the node has reported. Returns the ids of all
-/// volumes that are recorded on the node or reported by it.
+/// Updates the volumes' `replicas` from the markers (volume id and generation) that the node has found on its
+/// disk. Returns the ids of all volumes that are recorded on the node or reported by it.
 fn set_replicas(state: &mut ClusterState, node_id: &NodeId, markers: &[VolumeMarker]) -> BTreeSet<VolumeId> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
@@ -70,8 +70,9 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // A volume that adopts existing data counts as established only once a task runs on it. Until then, a
-    // task that cannot start on this node may still be scheduled elsewhere.
+    // A report normally establishes the volume, which ties its tasks to this node. A volume that adopts
+    // existing data is established only once a task runs on it. Until then, a task that cannot start on this
+    // node may still be scheduled elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);
@@ -93,8 +94,9 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     }
 }
 
-/// Promotes a copy that a node has reported, so that it becomes the volume's valid data. Does nothing if a
-/// task may have written to the recorded data in the meantime.
+/// Relocates the volume to a node that has reported a valid copy. That is either a newer generation than the
+/// recorded one, or the data of the volume's host after it has rejoined as a new node. Does nothing if a task
+/// may have written to the data on the recorded node in the meantime.
 fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -147,7 +149,7 @@ pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) 
 }
 
 /// Marks all volumes as unverified after the managers were restored from an older state. Volumes may have
-/// been moved, restored or backed up since.
+/// been moved, restored or backed up since that state was saved.
 pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext) {
     let has_repository = state.backup_repository.is_some();
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {

@@ -9,9 +9,9 @@ use super::lifecycle::{
 use crate::apply::context::ApplyContext;
 use crate::state::{By, ClusterState};
 use crate::volume_data::local_volumes;
-use crate::volume_data::records::decision::{Decision, decide};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
+use crate::volume_data::records::start_decision::{Decision, decide};
 
 /// Adds a new task's slot to the `users` of its volumes, and stores the volumes' node in the task.
 pub fn on_created(state: &mut ClusterState, task: &mut Task) {
@@ -111,7 +111,8 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId,
 }
 
 /// Relocates a volume that has no data yet to the task's node. If that node already has a volume of the same
-/// name and there is no backup to restore, the users switch to the node's volume instead.
+/// name and there is no backup to restore, the record `id` is deleted instead. The slots that used it then
+/// use the node's existing volume.
 fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -119,7 +120,8 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, t
     let has_backup = record.source() == VolumeSource::Backup;
     let mut users = record.users.clone();
     if !has_backup && !task.preassigned {
-        // Drop the service's other replicas from the users: they were on the same node only by chance.
+        // Remove the service's other replicas from the volume's `users`. They shared the volume only because
+        // they happened to be on the same node.
         let is_sibling = |user: &String| {
             let slot = lookup::slot_of(state, user);
             slot.is_some_and(|(service, slot)| service.id == task.service_id && slot != task.slot)
@@ -165,9 +167,9 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
     }
 }
 
-/// Called when a task has started running. Marks its volumes as established if their source is `Adopt`.
-/// Volumes with other sources need the node's report, because the task may have started on an earlier
-/// generation.
+/// Called when a task has started running. If one of its volumes adopts the node's existing data (`Adopt`),
+/// records that the node has this volume's data. For other volumes only the node's report proves that,
+/// because the task may have started on an earlier generation of the data.
 pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {

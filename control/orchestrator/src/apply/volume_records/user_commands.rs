@@ -13,9 +13,9 @@ use crate::apply::context::{ApplyContext, ApplyResult};
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
 use crate::volume_data::local_volumes;
-use crate::volume_data::records::decision::is_unavailable;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
+use crate::volume_data::records::start_decision::is_unavailable;
 
 pub fn choose(state: &mut ClusterState, at: ApplyContext, c: &ChooseVolume) -> ApplyResult {
     let before = state.clone();
@@ -87,8 +87,8 @@ fn choose_node(
         }
         relocate(state, at, &volume.id, node_id);
         let source = match is_missing {
-            // The node has reported no data for this volume. Adopt whatever it has without a marker, such as
-            // a manual copy.
+            // The node has reported no data for this volume. Accept any data that it has under the volume's
+            // name without a marker file, such as a manual copy.
             true => VolumeSource::Adopt,
             false => VolumeSource::Existing,
         };

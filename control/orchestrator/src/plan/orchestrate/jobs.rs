@@ -142,8 +142,9 @@ pub fn reconcile_replicated<'a>(
 /// qualifies only later. The run is over when no node still needs a task, and at least one node has had a
 /// task.
 ///
-/// An unfinished task on a lost node counts as failed. If the restart policy allows, it starts again when the
-/// node returns. The run waits for that only if all its nodes are in this state.
+/// An unfinished task on a node that is down or drained counts as failed. If the restart policy allows, the
+/// task starts again when the node returns. The run waits for such a node only if all of the run's nodes are
+/// down or drained and still need a task.
 pub fn reconcile_global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,

@@ -58,8 +58,9 @@ pub fn complete(round: &mut Round, service: &Service) {
     set_status(round, service, status, SetUpdateStatus::default());
 }
 
-/// Pauses the update or rolls it back if `failed` holds a task (see [`failed`]), or if a `waiting` task takes
-/// too long to start. Returns whether the update was stopped.
+/// Pauses the update or rolls it back if too many tasks have failed, or if a `waiting` task takes too long to
+/// start. The argument `failed` is the result of the function [`failed`]. Returns whether the update was
+/// stopped.
 pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
     let action = update_settings::config(service).failure_action();
     if action != FailureAction::Continue

@@ -2,13 +2,13 @@
 
 use skep_model::*;
 
-use crate::failure_tracker::FailureTracker;
 use crate::plan::restart;
 use crate::plan::round::Round;
 use crate::plan::slot::{new_task, serves};
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
+use crate::task_failures::FailureTracker;
 use crate::volume_data::local_volumes;
 
 /// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is

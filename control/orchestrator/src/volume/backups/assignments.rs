@@ -32,8 +32,8 @@ pub fn assignments(state: &ClusterState, node_id: &NodeId) -> Assignments {
     assignments
 }
 
-/// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it
-/// could refer to data that is about to be deleted.
+/// Whether the job may start now. A node runs one backup at a time. No backup runs while the repository is
+/// pruned, because the backup could refer to data that the prune is about to delete.
 pub fn may_start(state: &ClusterState, job: &VolumeJob) -> bool {
     let mut earlier = state
         .volume_jobs

@@ -17,8 +17,8 @@ use skep_model::*;
 
 use super::failover;
 use super::policy::{ConsistencyGroup, is_too_old};
-use crate::root_ca::digest;
 use crate::state::ClusterState;
+use crate::trusted_roots::digest;
 
 /// The delay before retrying an automatic failover that failed or was cancelled.
 const RETRY_DELAY: Nanos = 5 * 60 * SECOND;
@@ -73,8 +73,9 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // Remove a lease only when its node can be notified, because witnesses stop renewing a removed lease.
-        // If a standby has taken over, keep the lease until the old node has stopped the tasks.
+        // Remove a lease only when its node can be notified. Witnesses stop renewing a removed lease, so an
+        // uninformed node would freeze its tasks. If a standby has taken over, keep the lease until the old
+        // node has stopped the tasks.
         let can_notify_node = state.is_ready(&lease.node_id)
             && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
         if can_notify_node || !state.nodes.contains_key(&lease.node_id) {
@@ -102,7 +103,7 @@ pub fn key_for(terms: &LeaseTerms, witness_id: &NodeId) -> String {
     hex::encode(digest(&format!("{}/{witness_id}", terms.key)))
 }
 
-/// Returns the lease for the next epoch, or `None` if the current epoch is still up to date.
+/// Returns the next version (epoch) of the lease, or `None` if the current version is still up to date.
 fn next_epoch(
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,

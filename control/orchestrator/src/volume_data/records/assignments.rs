@@ -1,10 +1,10 @@
-//! Builds a node's volume assignments: the markers to expect, and what to do if the data has a different
-//! marker.
+//! Builds a node's volume assignments. Each says which marker (volume id and generation) the node should find
+//! beside the data, and what to do if it finds a different marker.
 
 use skep_model::*;
 
-use super::decision::{Decision, decide, may_adopt, may_be_outdated};
 use super::group::VolumeGroup;
+use super::start_decision::{Decision, decide, may_adopt, may_be_outdated};
 use super::{candidates, lookup};
 use crate::state::{By, ClusterState};
 

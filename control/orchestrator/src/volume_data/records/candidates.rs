@@ -3,10 +3,10 @@
 
 use skep_model::*;
 
-use super::decision::Reason;
 use super::group::VolumeGroup;
 use super::lookup;
-use crate::duration::format_age;
+use super::start_decision::Reason;
+use crate::duration_format::format_age;
 use crate::state::ClusterState;
 use crate::volume_data::local_volumes;
 

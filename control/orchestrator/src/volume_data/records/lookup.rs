@@ -216,15 +216,15 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. If the record says that its generation has no data
-/// yet, a replica of the same generation also counts as newer. The reason is that any node may have received
-/// that generation's data after the record was saved.
+/// Whether the copy that a node has reported (`replica`) is newer than the recorded data. If the record says
+/// that its generation has no data yet, a copy of the same generation also counts as newer. A node may have
+/// received that generation's data after the record was saved.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// Returns the newest replica that is newer than the record, if the record is unverified. Such a replica
-/// comes from changes that the managers lost when their state was restored.
+/// Returns the newest copy on any node that is newer than the record. Applies only to unverified records: the
+/// managers were restored from an old state, and may have forgotten later generations of the volume.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -254,8 +254,8 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
     })
 }
 
-/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`,
-/// and the same host or a common user.
+/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`. It
+/// is also on the same host, or shares a slot in `users` with `lost`.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
     local_volumes::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,

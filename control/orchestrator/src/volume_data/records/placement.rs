@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::decision::{Decision, Reason, decide};
 use super::group::VolumeGroup;
+use super::start_decision::{Decision, Reason, decide};
 use super::{candidates, lookup};
 use crate::state::{ClusterState, should_run};
 use crate::volume_data::local_volumes::{self, NodeExclusion};

@@ -19,7 +19,7 @@ pub struct DiskState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Use,
-    /// Write the expected marker beside the data.
+    /// Write the expected marker (volume id and generation) beside the data.
     Mark,
     /// Do nothing yet, because Docker creates the volume together with the container.
     Create,

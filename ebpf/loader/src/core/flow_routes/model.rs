@@ -10,7 +10,7 @@ use skep_ebpf_programs::mesh::flow_search::{History, phase, step};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
 use super::*;
-use crate::core::task_history;
+use crate::core::task_list_history;
 
 /// The number of groups of nodes. The nodes of a group share one task list and apply changes together, so
 /// that 1,000 nodes do not need 1,000 lists.
@@ -33,8 +33,8 @@ pub struct Swarm {
     /// The task of each flow, keyed by the node that has the flow and by the flow's key.
     flows: BTreeMap<(u32, RouteKey), TaskValue>,
     pub routes: BTreeMap<(u32, RouteKey), RouteValue>,
-    /// The flows whose task's node was not in their entry node's row when they were opened. Only flows since
-    /// the swarm last converged are listed.
+    /// The flows that were opened on a node that was not in the row as the entry node computed it. Only flows
+    /// opened since the last call of `converge` are listed.
     pub delegated: BTreeSet<RouteKey>,
 }
 
@@ -83,7 +83,7 @@ impl Swarm {
         let now_s = self.now_s();
         let table = &mut self.tables[group as usize];
         let tasks: Vec<TaskValue> = self.tasks.values().copied().collect();
-        let version = task_history::next_version(table.port.version, self.now);
+        let version = task_list_history::next_version(table.port.version, self.now);
         if !is_recent(table.port.version, now_s) {
             table.port.flags &= !published::AFFINITY_CHANGED;
         }
@@ -91,7 +91,7 @@ impl Swarm {
             table.port.flags = (table.port.flags ^ published::BY_CLIENT) | published::AFFINITY_CHANGED;
             table.port.version = version;
         }
-        if let Some(records) = task_history::update(&table.records, &tasks, version, now_s) {
+        if let Some(records) = task_list_history::update(&table.records, &tasks, version, now_s) {
             table.records = records;
             table.candidates = tasks.iter().map(Candidate::from).collect();
             table.port.version = version;
@@ -112,7 +112,7 @@ impl Swarm {
             let table = self.table(node);
             let service = services.entry(node);
             let service =
-                service.or_insert_with(|| Service::new(node, task_history::current(&table.records)));
+                service.or_insert_with(|| Service::new(node, task_list_history::current(&table.records)));
             for (receiver, announcement) in service.announcements(&table.port, key, task.address) {
                 let hash = u64::from_be(announcement.task_hash_be);
                 let tasks = &self.table(receiver).candidates;

@@ -106,7 +106,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     let held = lease_end_ns(arp.target_be) > now_ns();
     let announced = arp.sender_be == arp.target_be;
     if announced && !held {
-        // The stack must see the announcement to update its neighbour table.
+        // This is another node's gratuitous ARP. The stack must see it to update its neighbour table.
         return PASS;
     }
     let ifindex = skb.ifindex();

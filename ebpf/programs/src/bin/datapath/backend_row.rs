@@ -43,8 +43,8 @@ fn number<A: Family>(scratch: &Scratch<A>, other: bool) -> u32 {
 }
 
 global! {
-    /// Ranks the tasks in one version of the port's task list, and stores the result in `scratch.ranking`.
-    /// `other` is 0 or 1; see [`number`].
+    /// Ranks the tasks in one version of the port's task list, and stores the result in `scratch.ranking`. If
+    /// `other` is 1, ranks them for the row that the opposite affinity setting would select.
     pub fn rank(scratch, version, other) = rank_version
 }
 

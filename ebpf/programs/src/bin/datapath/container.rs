@@ -8,8 +8,8 @@ use skep_ebpf_common::{
     NETWORK_SUBNETS, NetworkValue, POLICY_OVERLAY, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
+use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::{Family, NEIGHBOUR};
 use crate::headers::{read_headers, translate};
@@ -182,9 +182,9 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
             return code;
         }
     } else if !inside && !scratch.ingress_be.is_none() && scratch.headers.protocol == UDP {
-        // This may be a reply to a client of a published port, despite its source address. A UDP socket that
-        // is bound to the wildcard address takes its source from the route, not from the request's
-        // destination.
+        // This may be a reply to a client of a published port, although its source is not the container's
+        // ingress address. A UDP socket that is bound to the wildcard address takes its source from the
+        // route, not from the request's destination.
         let network = scratch.network;
         let ingress_be = scratch.ingress_be;
         scratch.network = scratch.ingress_network;
@@ -216,8 +216,8 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
     }
-    // The route lookup also fails if the host does not forward IPv6 from this interface. Refuse the packet,
-    // so that the client falls back to IPv4 at once.
+    // `ifindex` is 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse the
+    // packet, so that the client falls back to IPv4 at once.
     if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
         return refuse(DropReason::NoWayOut);
     }

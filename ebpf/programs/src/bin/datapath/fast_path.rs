@@ -116,7 +116,8 @@ pub fn accepts(context: &TcContext) -> bool {
     if is_mesh && frame.byte(L3 + 39) != MESH_REPLY {
         return false;
     }
-    // The VXLAN device must copy a congestion mark to the inner header (RFC 6040).
+    // Leave packets with an outer ECN congestion mark to the VXLAN device, which copies the mark to the inner
+    // header (RFC 6040).
     let is_marked = frame.byte(L3 + 1) & ECN_CE == ECN_CE;
     if !is_plain || is_marked || frame.u16_be(INNER - 2) != ETHERTYPE_IPV4.to_be() {
         return false;

@@ -15,9 +15,9 @@ use crate::scratch::{NO_PORT, Scratch};
 use crate::{backend_row, flows};
 
 global! {
-    /// Returns 1 if the local task with this index has the flow, and then selects that task. If no task is
-    /// selected yet, also selects the task if it can accept a new flow. The selection is stored in
-    /// `scratch.task` and `scratch.task_port`.
+    /// Returns 1 if the local task at `index` has the packet's flow. Selects the task if it has the flow, or
+    /// if it is the first checked task that can accept a new flow. The selection is stored in `scratch.task`
+    /// and `scratch.task_port`.
     pub fn at_task(scratch, index) = find_and_select
 }
 
@@ -52,9 +52,10 @@ pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
     scratch.found
 }
 
-/// Looks for the flow under the client's own port, and then under the substitute ports. Sets `scratch.port`
-/// to the flow's port. If there is no such flow, sets it to a port for a new flow. Prefers an unused port to
-/// the port of a closed flow, because the task's socket may be in TIME_WAIT.
+/// Whether the task has the packet's flow. Tries the client's own port, and then the substitute (SNAT) ports.
+///
+/// Sets `scratch.port` to the client port of the flow or, if there is no flow, to a port that a new flow can
+/// use. An unused port is preferred to the port of a closed flow, whose socket may be in TIME_WAIT.
 #[inline(always)]
 fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     let opens = scratch.headers.opens();
@@ -97,8 +98,9 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             return true;
         }
         if !opens {
-            // Remove the closed flow. Otherwise it would match the newer connection's packets later, when the
-            // published port's task list no longer counts as recently changed.
+            // The packet belongs to a newer connection with the same tuple, so remove the closed flow.
+            // Otherwise the closed flow would capture that connection's packets once `belongs_to_flow` stops
+            // checking acknowledgement numbers.
             flows::remove_closed(&scratch.key);
         }
         return false;

@@ -70,8 +70,8 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
         if skb.load_into(L3 + index * SIZE, bytes).is_err() {
             break;
         }
-        // Continue after a failure. Later announcements may refresh existing routes, which works even if the
-        // table is full.
+        // Continue even if the table is full. The frame's other announcements may only refresh existing
+        // routes, which needs no space.
         failed |= store(scratch, sender);
     }
     // The stack discards the frame, because its destination MAC address is not local.

@@ -13,7 +13,7 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
-use crate::flood;
+use crate::flood_protection;
 use crate::maps::{
     FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, HALF_OPEN_BUSY,
     HALF_OPEN_UDP, HALF_OPEN_VIP, OWN_PORTS, PRESSURE, UDP_BEFORE, VIP_BEFORE, moving,
@@ -192,7 +192,7 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     if has_quota(kind, scratch.key.protocol) {
         // Remove any older flow with the same key from the other UDP table, because the new flow replaces it.
         // Usually there is none.
-        if flood::is_over_quota(scratch) == 0 {
+        if flood_protection::is_over_quota(scratch) == 0 {
             HALF_OPEN_BUSY.remove(&scratch.key).unwrap_or(());
         } else {
             HALF_OPEN_UDP.remove(&scratch.key).unwrap_or(());
@@ -255,13 +255,13 @@ fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, i
     let finishes =
         scratch.headers.protocol == TCP && from_client(flow, &scratch.headers.segment(), is_trusted);
     if finishes && flow.origin == ORIGIN_UPLINK {
-        flood::record_handshake(scratch);
+        flood_protection::record_handshake(scratch);
     }
     move_to_table(scratch, flow, is_half_open)
 }
 
-/// Updates a flow's state and table for a packet from the task. This slow path is for TCP only, so that a UDP
-/// flow with just one request and one response stays in the half-open table.
+/// Updates a flow's state and table for a TCP segment from the task. UDP responses skip this function, so
+/// that a flow with just one request and one response stays in the half-open table.
 #[inline(never)]
 fn handle_task_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
     from_task(flow, &scratch.headers.segment());

@@ -80,7 +80,8 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
 #[inline(always)]
 fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
     let is_done = translate(skb, scratch) == 0;
-    // Clear the address, or `flow_monitor.rs` would report it as a task that a load balancer chose.
+    // Clear the translated destination. `flow_monitor.rs` would otherwise report it as the task behind a VIP
+    // or a published port.
     scratch.to.destination_be = A::default();
     is_done
 }

@@ -4,8 +4,8 @@
 
 use skep_ebpf_common::{DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_placeholder};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
+use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::headers::read_headers;
 use crate::maps::{is_host_placeholder, node};

@@ -8,13 +8,12 @@
 mod allow_list;
 mod arp;
 mod backend_row;
-mod balancer;
 mod bounded_loops;
 mod container;
 mod deny_list;
 mod family;
 mod fast_path;
-mod flood;
+mod flood_protection;
 mod flow_lookup;
 mod flow_monitor;
 mod flow_routes;
@@ -37,6 +36,7 @@ mod router_containers;
 mod scratch;
 mod skb;
 mod socket_hooks;
+mod task_selection;
 #[cfg(feature = "trace")]
 mod trace;
 mod transmit;

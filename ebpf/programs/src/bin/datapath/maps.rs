@@ -7,7 +7,7 @@ use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray, Queue, RingBuf};
 use skep_ebpf_common::*;
-use skep_ebpf_programs::flood::{Handshakes, RecentSyns, UdpQuota, VerifiedClient};
+use skep_ebpf_programs::flood_detection::{Handshakes, RecentSyns, UdpQuota, VerifiedClient};
 
 use crate::scratch::Scratch;
 

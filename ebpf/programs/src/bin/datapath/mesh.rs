@@ -24,7 +24,7 @@ use crate::transmit::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::{backend_row, flood, flows, link_layer};
+use crate::{backend_row, flood_protection, flows, link_layer};
 
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
@@ -180,7 +180,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     }
     if scratch.mesh.action == Action::Open {
         let is_outside_tcp = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
-        if is_outside_tcp && flood::must_retransmit(scratch) != 0 {
+        if is_outside_tcp && flood_protection::must_retransmit(scratch) != 0 {
             return drop(DropReason::SynFlood);
         }
         set_value(scratch, client_port_be, address);
@@ -238,7 +238,8 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     };
     flows::touch_reverse(scratch, found);
     let client_be = client.0;
-    // If the client is this node, the lookup finds no route. The reply then returns through the entry node.
+    // In mode `dsr`, look up the route to the client. If the client is this node itself, there is no route,
+    // and the reply returns through the entry node.
     let direct = if flags & u32::from(FLOW_DSR) != 0 {
         route(skb, dialed_be, client_be)
     } else {

@@ -11,9 +11,9 @@ use skep_ebpf_common::{
     NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
+use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
 use skep_ebpf_programs::parse::{self, Ethernet};
-use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
@@ -115,7 +115,8 @@ fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
 #[inline(never)]
 fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -> Code {
     let destination_be = scratch.headers.destination_be;
-    // An ICMP error may come from a router, so check the address in the quoted packet instead.
+    // The sender of an ICMP error may be any router. So for an error, use the quoted packet's destination as
+    // the source address to verify.
     let source_be = if scratch.headers.form == FORM_ERROR {
         scratch.headers.tuple.source_be
     } else {

@@ -43,7 +43,8 @@ pub fn between<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: b
 #[inline(never)]
 fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: u32) {
     let headers = &scratch.headers;
-    // For an ICMP error from another node, `overlay.rs` has verified the source in the quoted packet.
+    // For a packet from another node, use the source that `overlay.rs` has verified. In an ICMP error, that
+    // address comes from the quoted packet.
     let source_be = if local & SENDER == 0 {
         &headers.tuple.source_be
     } else {
@@ -174,7 +175,8 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
         if is_enforced(decision) {
-            // Keep the flow until it expires, so that packets in both directions are refused.
+            // The changed rules forbid the connection. Do not remove its flow: the flow makes the packets of
+            // both directions reach this check.
             return reject(scratch, decision, local);
         }
         report(scratch, decision, local);
@@ -193,9 +195,9 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     UNDECIDED
 }
 
-/// Infers the state of an outside server from its client's segment, because the server's own segments bypass
-/// the data plane. If a DNS rule allowed the connection, its flow must become established, so that the
-/// connection keeps working after the resolved address expires.
+/// Updates the server's half of a flow from the client's segment. The server is outside the swarm, and its
+/// own segments bypass the data plane. Without this update, a connection that a DNS rule allowed would never
+/// count as established, and would break when the resolved address expires.
 #[inline(always)]
 fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
     let flags = scratch.headers.tcp_flags;
@@ -296,8 +298,9 @@ fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
                 && is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
         }
         protocol if protocol == A::ICMP => headers.icmp_type == A::ECHO_REQUEST,
-        // If the container ran before its flows were tracked, a datagram from a server port may be a reply in
-        // an older exchange that the rules now forbid. Such a datagram must not start a flow.
+        // A datagram from a server port to a client port may be a reply to a request from before policy
+        // applied to the container (`TRACKED_LATE`). It must not start a flow, because the rules may forbid
+        // that request.
         _ => {
             !scratch.policy.client.has(Workload::TRACKED_LATE)
                 || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
@@ -321,7 +324,8 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     let is_egress = decision & !AUDITED == DropReason::EgressRule as u32;
     let is_tcp_reply = headers.protocol == TCP && !headers.opens();
     if path.receiver_be.is_none() {
-        // The request may have come through a host-mode port. Only the node's conntrack sees such requests.
+        // The packet may be a reply from a host-mode port. The data plane never sees the requests to such a
+        // port, so the node's conntrack must confirm the reply.
         let port = u32::from(u16::from_be(headers.tuple.source_port_be));
         let can_reply = is_egress && (is_tcp_reply || headers.protocol == UDP);
         scratch.policy.rule = RuleKey {
@@ -332,9 +336,9 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
         scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
         return is_reply;
     }
-    // The connection may be older than the rule. That is possible only if the container ran before its flows
-    // were tracked, and only the container's own node knows whether it did. Allowing the segment is safe,
-    // because it cannot open a connection.
+    // The segment may belong to a connection from before policy applied to the container (`TRACKED_LATE`).
+    // Only the container's own node has that flag, so other nodes assume that it is set. Allowing the segment
+    // is safe, because it cannot open a connection.
     let may_be_older = if is_egress {
         path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
     } else {

@@ -105,8 +105,8 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     {
         egress = egress_violation;
     }
-    // A client could reach every routed service through the gateway, so connections to the gateway need extra
-    // checks.
+    // Through the HTTP gateway, a client could reach every service that has an HTTP route, and so bypass its
+    // own restrictions. A restricted client therefore needs an egress rule that names the gateway.
     if scratch.policy.server.has(Workload::GATEWAY)
         && !(has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
     {

@@ -122,7 +122,8 @@ fn make_error<A: Family>(
     let headers = &scratch.headers;
     let is_echo = headers.icmp_type == A::ECHO_REQUEST || headers.icmp_type == A::ECHO_REPLY;
     let about_error = headers.form == FORM_ERROR || (headers.protocol == A::ICMP && !is_echo);
-    // Fragments never have offloaded checksums.
+    // An IPv6 fragment header counts as an option, which normally prevents a response. A first fragment is
+    // exempt, because it has no offloaded checksum whose offset would have to move.
     let is_fragment = A::KEY_BIT != 0 && headers.form == FORM_FIRST_FRAGMENT;
     if (has_options(scratch) && !is_fragment) || about_error || headers.form == FORM_LATER_FRAGMENT {
         return Err(AccessError);

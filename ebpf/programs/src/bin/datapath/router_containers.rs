@@ -8,8 +8,8 @@ use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, EndpointValue, GATEWAY_MAC,
     POLICY_OVERLAY,
 };
+use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
 use crate::global_functions::global;

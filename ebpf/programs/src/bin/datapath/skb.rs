@@ -231,9 +231,9 @@ impl Packet for Skb {
         self.replace_by_difference(field, from, to, flags)
     }
 
-    /// Writes the address with BPF_F_RECOMPUTE_CSUM. The earlier update of the transport checksum also
-    /// adjusted `skb->csum`, which is correct only for IPv4. This flag undoes the adjustment. BPF_F_IPV6
-    /// would avoid both steps, but needs Linux 6.16.
+    /// Writes the address with `BPF_F_RECOMPUTE_CSUM`, to repair `skb->csum`. When the transport checksum was
+    /// updated for this address, the kernel also adjusted `skb->csum`. That adjustment is correct only for
+    /// IPv4, and the flag cancels it. `BPF_F_IPV6` would prevent the adjustment, but needs Linux 6.16.
     #[inline(always)]
     fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError> {
         let from = to.words_be.as_ptr().cast();

@@ -8,9 +8,9 @@ use skep_ebpf_common::{
     OWN_DEDICATED, OWN_INGRESS, published,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, UDP};
+use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::parse;
-use skep_ebpf_programs::validate::invalid_reason;
 
 use crate::family::Family;
 use crate::headers::read_headers;
@@ -72,8 +72,8 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
     scratch.dedicated = own.flags & OWN_DEDICATED;
     scratch.return_path = RETURN_PLAIN;
-    // Track fragments from clients under network 0. The real network depends on the port, and later fragments
-    // have no port.
+    // The key in `FRAGMENTS` uses the network 0 for packets from outside. The real network follows from the
+    // destination port, which only the first fragment has.
     scratch.network = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::find_port(scratch);

@@ -156,9 +156,9 @@ pub fn reverse<A: Family>(scratch: &mut Scratch<A>) -> bool {
         return false;
     }
     read_clock(scratch);
-    // A SYN-ACK on a closed flow means that the client has reused its port to call the task directly. Clear
-    // the entry instead of removing it, because an upgrade could restore a removed entry from the previous
-    // layout's tables.
+    // A SYN-ACK on a closed flow means that the client has reused its port to call the task directly, without
+    // the VIP. Disable the flow by clearing its task. Removing the flow would not work during an upgrade,
+    // because the next lookup would copy it back from the previous layout's tables.
     if scratch.headers.accepts() && is_closed(found.value) {
         found.value.task = Address::default();
         return false;

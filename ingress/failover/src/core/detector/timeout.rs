@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-/// The shortest timeout. It tolerates several lost probes in a row, or a stall of 300 ms. It is kept close to
-/// the duration of a floating IP's lease, because after a failover packets still go to the dead node's tasks
-/// until that node is marked as dead.
+/// The shortest timeout. It tolerates several lost probes in a row, or a stall of 300 ms. It is only a little
+/// longer than a floating IP's lease. When the lease expires, another node takes over the IP, but that node
+/// sends packets to the dead node's tasks until this timeout has passed too.
 pub const MIN_TIMEOUT: Duration = Duration::from_millis(450);
 /// The longest timeout. It keeps the detection time below one second, including the vote.
 pub const MAX_TIMEOUT: Duration = Duration::from_millis(750);

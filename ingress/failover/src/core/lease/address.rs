@@ -141,7 +141,8 @@ impl Address {
         }
         let is_observer = self.lease.observers.contains(&self.me);
         let verdict = if claim.observers != fingerprint(&self.lease) {
-            // The claimant has a different set of observers, so a grant must not count towards its majority.
+            // The claimant has a different set of observers than this node, so this node's grant must not
+            // count towards the claimant's majority.
             Verdict::OtherObservers
         } else if is_observer {
             let is_owner = rank(&self.lease, from).is_some();

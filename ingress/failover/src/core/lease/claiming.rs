@@ -47,7 +47,8 @@ pub struct Owner {
     until: Option<Duration>,
     /// The earliest time of the next claim.
     pub next: Duration,
-    /// When the grants of the holder, or of a higher-ranked candidate, will have expired.
+    /// When the address becomes free for this node: the time by which the grants to the holder, or to a
+    /// higher-ranked candidate, will have expired.
     pub free_at: Duration,
     pub outgoing: Option<OutgoingTransfer>,
     pub incoming: Option<IncomingTransfer>,

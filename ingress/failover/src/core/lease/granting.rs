@@ -53,8 +53,9 @@ impl Observer {
 
     /// Grants or denies a claim. `is_owner` means that the claimant may hold the address.
     ///
-    /// `is_one_of_two` means that there are only two observers. The current holder's claim is then granted
-    /// even right after this node's restart, because any forgotten grant belonged to one of the two nodes.
+    /// `is_one_of_two` means that there are only two observers. This node then grants the current holder's
+    /// claim without the usual wait after a restart. Any grant that this node has forgotten went to one of
+    /// the two observers.
     pub fn decide(
         &mut self,
         from: u32,

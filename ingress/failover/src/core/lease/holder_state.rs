@@ -39,8 +39,8 @@ impl HolderState {
     }
 
     /// Records a node's announcement that it holds the address. Returns `false` if another holder has the
-    /// same or a later term. Terms are compared only while another holder is known, because they can start
-    /// over when a majority of the observers restarts.
+    /// same or a later term (the number that rises with each change of holder). If no other holder is known,
+    /// any term is accepted, because terms can start over when a majority of the observers restarts.
     pub fn learn(&mut self, node: u32, tenure: &Tenure, now: Duration) -> bool {
         let other = self.holder.is_some_and(|holder| holder != node);
         if other && tenure.term <= self.tenure.term {

@@ -53,7 +53,8 @@ pub struct Tenure {
 pub struct Claim {
     pub index: u32,
     pub epoch: u64,
-    /// The fingerprint of the sender's set of observers. Majorities of different sets may not overlap.
+    /// The fingerprint of the sender's set of observers. An observer with a different set does not grant the
+    /// claim, because majorities of two different sets might have no node in common.
     pub observers: u64,
     /// The claim's number, which rises with each of the sender's claims.
     pub number: u64,

@@ -3,7 +3,7 @@
 
 use sha1::{Digest, Sha1};
 
-use super::group::LabelGroup;
+use super::grouping::LabelGroup;
 use super::value_parser::{Options, parse_port};
 use crate::core::label_problem::{Problem, Severity};
 

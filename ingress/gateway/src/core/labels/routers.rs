@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::group::LabelGroup;
+use super::grouping::LabelGroup;
 use super::load_balancers::TargetSpec;
 use super::names::lookup_key;
 use super::value_parser::{self, Options};

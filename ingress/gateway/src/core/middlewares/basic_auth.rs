@@ -33,8 +33,9 @@ struct BasicAuth {
 
 struct User {
     hash: Hash,
-    /// A fast hash of the correct password, stored once that password has been verified. It avoids checking
-    /// the slow password hash again, which takes milliseconds. Browsers send the password with each request.
+    /// A fast hash of the correct password, stored once that password has been verified. Browsers send the
+    /// password with each request. Later requests are compared with this value, because checking `hash` takes
+    /// milliseconds.
     fingerprint: OnceLock<[u64; 2]>,
 }
 

@@ -122,7 +122,8 @@ impl Entry {
             service: &self.service,
             stack: &self.stack,
             bound_middlewares: &self.bound_middlewares,
-            // This list is not needed, because the entry's load balancer is already resolved.
+            // No load balancer is looked up through this `Owner`, because the entry's load balancer is
+            // already resolved.
             bound_load_balancers: &[],
         }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use super::index::{Origin, Route};
+use super::host_index::{Origin, Route};
 use crate::core::rule::{MatchInput, MatchMode};
 
 /// The invalid routers with access control, by stack.
@@ -43,8 +43,8 @@ impl InvalidRoutes {
 
 fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &MatchInput<'_>) -> bool {
     invalid.spec.estimate.as_ref().is_some_and(|estimate| {
-        // If the services have no stack, the invalid router applies only to its own service, or to the hosts
-        // that its rule names.
+        // Services without a stack are unrelated to each other. Their invalid router therefore overrides
+        // another service's route only if its rule names specific hosts.
         let is_related = !origin.stack.is_empty()
             || estimate.rule.hosts().is_some()
             || invalid.origins.iter().any(|own| own.service == origin.service);

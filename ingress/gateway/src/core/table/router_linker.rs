@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use super::merge::{MergedTarget, RouterDefinition, Targets};
 use super::router::{Router, Target};
+use super::shared_definitions::{MergedTarget, RouterDefinition, Targets};
 use crate::core::labels::{Scheme, ServiceRef};
 use crate::core::middleware_chain::Chain;
 use crate::core::middlewares::registry::Owner;

@@ -237,7 +237,7 @@ proptest! {
         let test_request = get(&url);
         let request = test_request.request();
         let subject = MatchInput::new(&request).unwrap();
-        let matches = |route: &&index::Route| route.spec.rule.as_ref().unwrap().matches(&subject, MatchMode::Open);
+        let matches = |route: &&host_index::Route| route.spec.rule.as_ref().unwrap().matches(&subject, MatchMode::Open);
         let first = table.index.routes.iter().find(matches).map(|route| route.router.name.clone());
         prop_assert_eq!(describe_route(&table, &test_request), first.unwrap_or_default());
     }

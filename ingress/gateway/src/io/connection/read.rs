@@ -73,8 +73,9 @@ impl Connection {
             self.drain_read_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
-        // Do not mistake empty lines before a request for the end of its head. pingora reparses the whole
-        // head after each read, so returning these lines one by one would take quadratic time.
+        // Do not mistake empty lines before a request for the end of its head. The read would then stop after
+        // each empty line. That takes quadratic time, because pingora reparses the whole head after each
+        // read.
         let padding = self.line.padding(read);
         self.line = self.line.after(read);
         if self.head_len == 0 {
@@ -132,8 +133,8 @@ impl Connection {
                 Ok(()) => {}
             }
         }
-        // The client has pipelined its next request. No waker is needed, because pingora also waits for the
-        // end of the response.
+        // The client has pipelined its next request, which must wait. `Pending` without a waker is safe,
+        // because pingora also waits for the response, and is woken by that.
         Poll::Pending
     }
 
@@ -152,8 +153,9 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let phase = self.state.phase();
-        // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of
-        // known length only at its end.
+        // Flush the response bytes written so far. If a response has a known length, pingora flushes it only
+        // at its end. But pingora polls this read while it waits for more data from the task, so this is the
+        // moment to flush.
         if matches!(phase, Phase::Body | Phase::Response)
             && let Poll::Ready(Err(error)) = self.as_mut().poll_flush(context)
         {

@@ -64,8 +64,8 @@ impl Compression {
 #[async_trait]
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
-        // A compressed response has no known length, so an HTTP/1.0 client would lose its keep-alive
-        // connection.
+        // Do not compress for HTTP/1.0. A compressed response has no known length, and HTTP/1.0 can end such
+        // a response only by closing the connection.
         self.accepts_gzip = compression::accepts_gzip(&request.headers)
             && request.method != Method::HEAD
             && request.version != Version::HTTP_10;

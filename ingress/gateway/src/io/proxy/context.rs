@@ -19,8 +19,8 @@ use crate::io::access_log::Entry;
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};
 use crate::io::limits::RequestPermit;
+use crate::io::task_selection::{ActiveRequest, Task};
 use crate::io::upload_timeout::Upload;
-use crate::io::upstream::{ActiveRequest, Task};
 use crate::io::upstream_connections::SentRequest;
 
 pub struct ProxyContext {

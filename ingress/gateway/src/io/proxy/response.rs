@@ -11,8 +11,8 @@ use pingora_proxy::Session;
 
 use super::context::ProxyContext;
 use crate::core::request::{ErrorPage, HeaderEdit, Reply, Subrequest};
-use crate::core::{forwarding_headers, framing};
-use crate::io::state::Gateway;
+use crate::core::{forwarding_headers, request_validation};
+use crate::io::worker_state::Gateway;
 
 /// Builds a plain-text reply whose body is the status's reason phrase.
 pub fn plain(status: StatusCode) -> Reply {
@@ -51,7 +51,8 @@ pub async fn write(session: &mut Session, reply: Reply, ctx: &ProxyContext) -> R
 
 /// Returns the declared size of the response body, if the response has a body.
 pub fn size(response: &ResponseHeader) -> Option<u64> {
-    framing::content_length(&response.headers).filter(|_| response.status != StatusCode::NOT_MODIFIED)
+    request_validation::content_length(&response.headers)
+        .filter(|_| response.status != StatusCode::NOT_MODIFIED)
 }
 
 pub fn edit(response: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {

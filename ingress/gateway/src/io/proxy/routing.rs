@@ -14,11 +14,11 @@ use super::response::plain;
 use crate::core::middleware_chain::{ChainRun, Step};
 use crate::core::request::{Reply, Request};
 use crate::core::table::{RouteDecision, Router};
-use crate::core::{forwarding_headers, framing};
+use crate::core::{forwarding_headers, request_validation};
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};
 use crate::io::limits::MAX_HEADERS;
-use crate::io::state::Gateway;
+use crate::io::worker_state::Gateway;
 
 const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
@@ -47,7 +47,7 @@ impl Gateway {
         let size = if downstream.is_body_done() {
             Some(0)
         } else {
-            framing::content_length(&downstream.req_header().headers)
+            request_validation::content_length(&downstream.req_header().headers)
         };
         // Take the extensions out, because pingora would clone them with the head.
         let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
@@ -68,8 +68,9 @@ impl Gateway {
                 Phase::Body
             });
         }
-        let rejection = framing::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
-        if rejection.is_some() || framing::normalize(downstream.req_header_mut()).is_err() {
+        let rejection =
+            request_validation::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
+        if rejection.is_some() || request_validation::normalize(downstream.req_header_mut()).is_err() {
             // Close the connection, because it is unclear where the next request begins.
             downstream.set_keepalive(None);
             return Err(plain(StatusCode::BAD_REQUEST));
@@ -99,7 +100,8 @@ impl Gateway {
 
     /// Refuses a forwarded request if its client is banned.
     fn check_ban(&self, ctx: &mut ProxyContext, client: IpAddr) -> Result<(), Reply> {
-        // The lock is held until the request is marked, so that a new ban cannot miss the request.
+        // Hold the lock until the client is recorded in the request's memory account. A new ban then either
+        // refuses the request here, or finds that account and evicts it.
         let deny_list = self.deny_list.read();
         if deny_list.is_banned(client) {
             ctx.is_banned = true;
@@ -113,7 +115,7 @@ impl Gateway {
 
     fn find_router(&self, head: &RequestHeader, ctx: &mut ProxyContext) -> Result<Arc<Router>, Reply> {
         let state = self.state.load();
-        let host = framing::host(&head.headers);
+        let host = request_validation::host(&head.headers);
         let request = request(head, &host, ctx);
         if !request.is_tls
             && let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
@@ -161,7 +163,7 @@ impl Gateway {
         ctx: &mut ProxyContext,
         router: Arc<Router>,
     ) -> Result<(), Reply> {
-        let host = framing::host(&head.headers);
+        let host = request_validation::host(&head.headers);
         let mut run = router.chain.start();
         ctx.changes = loop {
             let request = request(head, &host, ctx);
@@ -175,7 +177,7 @@ impl Gateway {
                 Step::Subrequest(subrequest) => run.set_subresponse(self.subrequests.send(subrequest).await),
             }
         };
-        let size = framing::content_length(&head.headers);
+        let size = request_validation::content_length(&head.headers);
         let refusal = match (size, ctx.changes.max_body) {
             (Some(size), Some(max)) if size > max => Some(run.finish(plain(StatusCode::PAYLOAD_TOO_LARGE))),
             _ => None,
@@ -198,7 +200,7 @@ impl Gateway {
         ctx: &ProxyContext,
     ) -> Step {
         let passwords = &self.passwords;
-        let host = framing::host(&head.headers);
+        let host = request_validation::host(&head.headers);
         let incoming = request(head, &host, ctx);
         let Some(first) = passwords
             .acquire_client_permit(ctx.client.unwrap_or(incoming.client))
@@ -221,7 +223,7 @@ impl Gateway {
         // Move the permit `check` into the blocking thread, because the thread keeps running even if the
         // request is dropped.
         let done = tokio::task::spawn_blocking(move || {
-            let host = framing::host(&head.headers);
+            let host = request_validation::host(&head.headers);
             let step = moved.next(&request(&head, &host, &copy), now);
             (moved, step, check)
         });

@@ -7,7 +7,7 @@ use skep_sim::{Crash, Image, SeededRng, search};
 use super::*;
 use crate::raft::store::{KEY_FILE, StoreOptions};
 use crate::raft::store_encryption::Sealer;
-use crate::run::membership_change::Step;
+use crate::run::membership_step::Step;
 
 /// What a node is after a start.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -142,7 +142,8 @@ impl Address {
             self.owner
                 .decision(&self.lease, self.me, must_leave, context.detector, now)
         } else {
-            // Send one claim first, because the previous holder waits for it.
+            // This node has just become the holder. Keep the address for at least one more claim, because the
+            // previous holder waits for that claim to learn of the new holder.
             self.owner.is_announced = true;
             Decision::Keep
         };

@@ -1,0 +1,66 @@
+//! Protects published ports from floods. During a SYN flood, this file may drop a client's first packet, to
+//! make the client send the packet again. This file also counts the UDP flows of each sender. See
+//! `src/flood_detection.rs` for the limits and times.
+
+use skep_ebpf_common::hash::{client_hash, flow_hash};
+use skep_ebpf_common::{Address, SENDER_BUCKETS, SYN_BUCKETS};
+use skep_ebpf_programs::flood_detection::VerifiedClient;
+
+use crate::family::Family;
+use crate::maps::{HANDSHAKES, KNOWN, OPENED, RECENT_SYNS, half_open_flows};
+use crate::scratch::Scratch;
+
+/// Counts a SYN from outside. Returns 1 if it must be dropped because of a flood. A flood begins when there
+/// are more handshakes than the half-open table can hold, because they would then evict each other anyway.
+#[inline(never)]
+pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
+    let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
+        return 0;
+    };
+    // SAFETY, here and below: the values are plain integers that any CPU may write.
+    if !unsafe { &mut *handshakes }.begin(scratch.now_s, half_open_flows()) {
+        return 0;
+    }
+    let (bucket, fingerprint) = bucket_of(&scratch.headers.tuple.source_be.address());
+    if KNOWN
+        .get(bucket)
+        .is_some_and(|known| known.is(fingerprint, scratch.now_s))
+    {
+        return 0;
+    }
+    let Some(recent) = RECENT_SYNS.get_ptr_mut(scratch.hash % SYN_BUCKETS) else {
+        return 0;
+    };
+    u32::from(!unsafe { &mut *recent }.check_and_insert((scratch.hash >> 16) as u16))
+}
+
+/// Records that the client of `scratch.key` has completed its handshake. Always returns 0.
+#[inline(never)]
+pub fn record_handshake<A: Family>(scratch: &Scratch<A>) -> u32 {
+    let (bucket, fingerprint) = bucket_of(&scratch.key.client);
+    if let (Some(handshakes), Some(known)) = (HANDSHAKES.get_ptr_mut(0), KNOWN.get_ptr_mut(bucket)) {
+        unsafe {
+            (*handshakes).finish();
+            *known = VerifiedClient::new(fingerprint, scratch.now_s);
+        }
+    }
+    0
+}
+
+/// Counts a new UDP flow of the client of `scratch.key`. Returns 1 if the flow exceeds the quota of the
+/// client's address (IPv6: its /64).
+#[inline(never)]
+pub fn is_over_quota<A: Family>(scratch: &Scratch<A>) -> u32 {
+    let bucket = client_hash(0, &scratch.key.client) as u32 % SENDER_BUCKETS;
+    let Some(opened) = OPENED.get_ptr_mut(bucket) else {
+        return 0;
+    };
+    u32::from(!unsafe { &mut *opened }.take(scratch.now_s))
+}
+
+/// Returns a client's bucket and fingerprint.
+#[inline(always)]
+fn bucket_of(client: &Address) -> (u32, u16) {
+    let hash = flow_hash(0, client, 0, 0, 0) as u32;
+    (hash % SYN_BUCKETS, (hash >> 16) as u16)
+}

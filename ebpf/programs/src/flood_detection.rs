@@ -1,0 +1,191 @@
+//! Detects the start and end of a SYN flood. During a flood, `bin/datapath/flood_protection.rs` drops each
+//! client's first SYN.
+//!
+//! An attacker sends each SYN only once, with a spoofed source address. A real client that gets no response
+//! retransmits its SYN after a second (RFC 6298, 2.1). That second SYN is admitted. The check costs one table
+//! lookup, whereas letting a task respond to the SYN costs twenty times as much. After a client has completed
+//! a handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
+//!
+//! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
+//! [`UdpQuota`].
+
+/// Counts unfinished handshakes per second. All CPUs write without a lock, because a few lost updates do not
+/// matter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Handshakes {
+    second: u32,
+    unfinished: u32,
+    /// The last second in which the limit was exceeded.
+    flooded_s: u32,
+}
+
+impl Handshakes {
+    /// Counts a new handshake. Returns whether `limit` was exceeded in this or the previous second.
+    #[inline(always)]
+    pub fn begin(&mut self, now_s: u32, limit: u32) -> bool {
+        if self.second != now_s {
+            self.second = now_s;
+            self.unfinished = 0;
+        }
+        self.unfinished += 1;
+        if self.unfinished > limit {
+            self.flooded_s = now_s;
+        }
+        now_s.wrapping_sub(self.flooded_s) <= 1
+    }
+
+    #[inline(always)]
+    pub fn finish(&mut self) {
+        self.unfinished = self.unfinished.saturating_sub(1);
+    }
+}
+
+/// How many new UDP flows one sender may open per second. At this rate, a sender needs over two minutes to
+/// fill a table of 8,192 slots, and its flows time out before that.
+const FLOWS_PER_SECOND: u32 = 64;
+
+/// Counts a sender's new UDP flows per second. Flows over the quota go to a separate table, where they evict
+/// only each other. All CPUs write without a lock, so the quota is approximate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct UdpQuota {
+    second: u32,
+    flows: u32,
+}
+
+impl UdpQuota {
+    /// Counts a new flow. Returns `false` if it exceeds the quota.
+    #[inline(always)]
+    pub fn take(&mut self, now_s: u32) -> bool {
+        if self.second != now_s {
+            self.second = now_s;
+            self.flows = 0;
+        }
+        if self.flows >= FLOWS_PER_SECOND {
+            return false;
+        }
+        self.flows += 1;
+        true
+    }
+}
+
+/// How long a client stays verified, in seconds.
+const VERIFIED_TTL_S: u32 = 600;
+/// The resolution of the timestamp, in seconds.
+const STEP_S: u32 = 16;
+
+/// The last client in a hash bucket to complete a handshake. It is stored as a 16-bit fingerprint and a
+/// 16-bit timestamp.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct VerifiedClient(u32);
+
+impl VerifiedClient {
+    #[inline(always)]
+    pub fn new(fingerprint: u16, now_s: u32) -> Self {
+        Self((fingerprint as u32) << 16 | (now_s / STEP_S) & 0xffff)
+    }
+
+    #[inline(always)]
+    pub fn is(self, fingerprint: u16, now_s: u32) -> bool {
+        let age = (now_s / STEP_S).wrapping_sub(self.0) & 0xffff;
+        self.0 >> 16 == fingerprint as u32 && age <= VERIFIED_TTL_S / STEP_S
+    }
+}
+
+/// Words per bucket. Each word holds four fingerprints.
+const WORDS: usize = 4;
+/// The value 1 in each 16-bit lane.
+const ONES: u64 = 0x0001_0001_0001_0001;
+
+/// The 16-bit fingerprints of a bucket's last sixteen SYNs. The newest is in the lowest bits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct RecentSyns([u64; WORDS]);
+
+impl RecentSyns {
+    /// Returns whether the fingerprint is present. If not, inserts it in place of the oldest one.
+    #[inline(always)]
+    pub fn check_and_insert(&mut self, fingerprint: u16) -> bool {
+        // 0 marks an empty slot.
+        let fingerprint = if fingerprint == 0 { 1 } else { fingerprint as u64 };
+        let [a, b, c, d] = self.0;
+        if has(a, fingerprint) || has(b, fingerprint) || has(c, fingerprint) || has(d, fingerprint) {
+            return true;
+        }
+        self.0 = [
+            a << 16 | fingerprint,
+            b << 16 | a >> 48,
+            c << 16 | b >> 48,
+            d << 16 | c >> 48,
+        ];
+        false
+    }
+}
+
+/// Whether any 16-bit lane of `word` equals the fingerprint. This is the usual SWAR test for a zero lane.
+#[inline(always)]
+const fn has(word: u64, fingerprint: u64) -> bool {
+    let differences = word ^ (fingerprint * ONES);
+    differences.wrapping_sub(ONES) & !differences & (ONES << 15) != 0
+}
+
+#[cfg(test)]
+mod tests {
+    extern crate std;
+
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn completed_handshakes_are_not_a_flood() {
+        let mut handshakes = Handshakes::default();
+        for number in 0..1_000_000_u32 {
+            assert!(!handshakes.begin(100 + number / 200_000, 10));
+            handshakes.finish();
+        }
+    }
+
+    #[test]
+    fn flood_state_clears_after_one_second() {
+        let mut handshakes = Handshakes::default();
+        let flooded = (0..20).filter(|_| handshakes.begin(100, 10)).count();
+        assert_eq!(flooded, 10);
+        assert!(handshakes.begin(101, 10));
+        assert!(!handshakes.begin(102, 10));
+    }
+
+    #[test]
+    fn sender_quota_is_per_second() {
+        let mut opened = UdpQuota::default();
+        for now_s in [100, 101] {
+            assert_eq!((0..1000).filter(|_| opened.take(now_s)).count(), 64);
+        }
+    }
+
+    #[test]
+    fn client_stays_verified_for_ten_minutes() {
+        let known = VerifiedClient::new(7, 100_000);
+        assert!(known.is(7, 100_000) && known.is(7, 100_590));
+        assert!(!known.is(8, 100_000) && !known.is(7, 100_630) && !known.is(7, 99_000));
+    }
+
+    proptest! {
+        #[test]
+        fn remembers_last_sixteen_syns(marks in proptest::collection::vec(1_u16..40, 0..200)) {
+            let mut recent = RecentSyns::default();
+            let mut last = VecDeque::new();
+            for fingerprint in marks {
+                prop_assert_eq!(recent.check_and_insert(fingerprint), last.contains(&fingerprint));
+                if !last.contains(&fingerprint) {
+                    last.push_front(fingerprint);
+                    last.truncate(16);
+                }
+            }
+        }
+    }
+}
