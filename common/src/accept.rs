@@ -71,8 +71,8 @@ where
             }
             (stream, client) = next_connection(listener) => {
                 tasks.spawn(handler(stream, client.ip().to_canonical()));
-                // Yield so that, during a flood, an evicted connection closes before the next one is
-                // accepted.
+                // Let the other async tasks run. During a flood, a connection that was evicted to make room
+                // then closes before the next connection is accepted.
                 yield_now().await;
             }
         }

@@ -64,8 +64,8 @@ pub struct Zone {
     /// `names`. Tasks of the same service always get these addresses, to find their peers. Other clients get
     /// them only if the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
-    /// On an isolated network, the services and stacks that may see each address, as in
-    /// [`Client::identities`]. An address without an entry is visible to all clients.
+    /// For each address on an isolated network, the services and stacks that may resolve it. They are given
+    /// as name hashes, as in [`Client::identities`]. All clients may resolve an address that has no entry.
     pub audiences: BTreeMap<IpAddr, Arc<BTreeSet<u64>>>,
 }
 

@@ -44,8 +44,8 @@ impl Zones {
     pub fn add(&mut self, zone: &str, name: &str, entry: Entry) {
         let Some(names) = self.0.get_mut(zone) else { return };
         let name = name.to_ascii_lowercase();
-        // Create the empty non-terminals. They must not get NXDOMAIN, which would mean that no name exists
-        // below them (RFC 8020).
+        // Create an empty entry for each parent of the name (the *empty non-terminals*). A parent must not
+        // get NXDOMAIN, which would mean that no name exists below it (RFC 8020).
         for (dot, _) in name.match_indices('.') {
             names.entry(name[dot + 1..].to_string()).or_default();
         }

@@ -120,8 +120,8 @@ fn install_tls_provider() -> anyhow::Result<()> {
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 
-/// Aborts the process on a panic, so that it is restarted. The kernel keeps forwarding meanwhile, and a
-/// partly working agent would be worse.
+/// Aborts the process on a panic, so that the agent is restarted instead of running half broken. The kernel
+/// keeps forwarding packets during the restart.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

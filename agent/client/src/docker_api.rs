@@ -73,8 +73,8 @@ pub struct Task {
     pub status: TaskStatus,
     pub job_iteration: Option<Version>,
     pub networks_attachments: Vec<NetworkAttachment>,
-    /// Whether the task has its service's current spec. The response does not say so: the caller sets this
-    /// field, using the filter `_up-to-date`.
+    /// Whether the task has its service's current spec. The API's response has no such field. The caller sets
+    /// it, using the task filter `_up-to-date`.
     #[serde(skip)]
     pub is_up_to_date: bool,
 }

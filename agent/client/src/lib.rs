@@ -197,9 +197,9 @@ async fn exchange(
         .with_context(|| timeout_message(endpoint))?
 }
 
-/// Returns the selected endpoint. For an SSH endpoint, also opens a connection unless an idle one exists.
-/// This is a separate step because the login may wait for the user, which must not count against a request's
-/// timeout.
+/// Returns the selected endpoint. For an SSH endpoint, also opens a connection unless an idle one exists. The
+/// SSH login is separate from the request because it may prompt the user, and that wait must not count
+/// against the request's timeout.
 async fn log_in() -> anyhow::Result<Endpoint> {
     let endpoint = Endpoint::current()?;
     if endpoint.is_remote() && IDLE.lock().await.is_none() {
@@ -272,8 +272,9 @@ struct ErrorResponse {
     message: String,
 }
 
-/// Extracts the agent's error message from a response body. Strips the gRPC prefix, which is only there for
-/// scripts that use the Docker API. Returns `None` if the agent does not know the endpoint.
+/// Extracts the agent's error message from a response body. Strips the prefix `rpc error: code = ... desc =
+/// `, which the agent sends only for scripts that use the Docker API. Returns `None` if the agent does not
+/// know the endpoint.
 fn error_message(body: &[u8]) -> Option<String> {
     let body: ErrorResponse = serde_json::from_slice(body).ok()?;
     let message = Some(body.message.as_str()).filter(|m| *m != "page not found")?;

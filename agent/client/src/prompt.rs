@@ -37,7 +37,8 @@ pub fn prompt_hidden(question: &str) -> anyhow::Result<String> {
     }
     let ask = || say_error!("{question}");
     let Some(line) = read_hidden(terminal.as_fd(), terminal.lock(), ask)? else {
-        // Send the signal that the terminal would have sent, so that a calling script stops too.
+        // The user pressed Ctrl-C. Send SIGINT to the process group, as the terminal normally does, so that a
+        // calling script stops too.
         killpg(getpgrp(), Signal::SIGINT).context("send SIGINT")?;
         bail!("interrupted");
     };

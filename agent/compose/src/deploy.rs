@@ -102,7 +102,8 @@ fn find_removed<'a>(
     if obsolete_services(stack, swarm, &[]).is_empty() {
         return Vec::new();
     }
-    // The services of inactive profiles are still part of the project.
+    // Ask Compose for the services of all profiles. A service of an inactive profile is still part of the
+    // project, so it is not obsolete.
     let gone = match compose.all_services() {
         Ok(keys) => obsolete_services(stack, swarm, &keys),
         Err(error) => {

@@ -187,7 +187,8 @@ async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<()> {
         let services = manager::services(stack).await?;
         let service = services.iter().find(|service| service.spec.name == *name);
         let service = service.with_context(|| format!("service {name} was removed"))?;
-        // Edit the current spec, because somebody may have changed the service during the rollout.
+        // Edit the spec that was just fetched, not the one that this command deployed. Somebody may have
+        // changed the service during the rollout.
         if let Some(spec) = without_constraint(&service.spec, pin) {
             manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
         }

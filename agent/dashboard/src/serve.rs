@@ -36,8 +36,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long in-flight responses may take to finish when a connection without a valid token is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The max size of the headers of an HTTP/1 request, in bytes. Browsers also send the cookies of other
-/// services on the same host.
+/// The max size of the headers of an HTTP/1 request, in bytes. It leaves room for the cookies of other
+/// services on the same host, which browsers also send to the dashboard.
 const MAX_HEADER_SIZE: usize = 64 << 10;
 
 /// The server's settings, which the agent supplies.
@@ -104,7 +104,7 @@ async fn serve_connection(
     stream: TcpStream,
 ) {
     let Ok(stream) = acceptor.accept(stream).await else {
-        // A browser that does not trust the certificate closes the connection.
+        // Failed handshakes are normal: a browser that does not trust the certificate closes the connection.
         return;
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");

@@ -109,7 +109,7 @@ impl Engine {
             major_version: 1,
             minor_version: self.api_minor(),
         };
-        // bollard's own timeout only has to be longer than any of ours.
+        // Give bollard a timeout of an hour, so that this crate's own timeouts expire first.
         Docker::connect_with_unix(&self.socket.to_string_lossy(), 3600, &version)
             .map_err(|source| engine_error(operation, object, source))
     }

@@ -13,7 +13,7 @@ use tokio::process::Command;
 const NETNS_DIR: &str = "/run/docker/netns";
 const CHAIN: &str = "DOCKER-INGRESS";
 
-/// Returns the names of what was removed. The Engine must not be in Swarm mode.
+/// Removes the leftovers of Swarm mode, and returns their names. The Engine must not be in Swarm mode.
 ///
 /// # Errors
 /// Fails if a leftover cannot be removed.

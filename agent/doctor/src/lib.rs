@@ -164,7 +164,8 @@ async fn uplink(member: Option<&MemberInfo>) -> anyhow::Result<String> {
 /// Returns the ports that must be open. A host that is not in a swarm is treated as a future manager.
 fn required_ports(member: Option<&MemberInfo>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
-    // Only IPv4 rules are read. In an IPv6 swarm, the agent's connectivity tests report closed ports instead.
+    // Check no ports in an IPv6 swarm, because `skep doctor` reads only IPv4 firewall rules. There, the
+    // agent's connectivity tests report closed ports.
     if member.is_some_and(|member| member.address.is_ipv6()) {
         return ports;
     }

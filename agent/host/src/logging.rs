@@ -51,8 +51,8 @@ pub fn init(log: &LogOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name and value of the environment variable for the option `--log`. Returns `None` if logging is not
-/// initialized.
+/// Returns the name and value of the environment variable that passes this process's `--log` filter to a
+/// child process. Returns `None` if logging is not initialized.
 pub fn env_var() -> Option<(&'static str, &'static str)> {
     FILTER.get().map(|filter| (ENV_VAR, filter.as_str()))
 }

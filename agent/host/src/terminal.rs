@@ -41,8 +41,8 @@ pub fn try_line(text: &str) -> io::Result<()> {
     writeln!(stdout(), "{}", sanitize(text))
 }
 
-/// Prints a line of an endless output. Exits the process successfully if the reader has closed the pipe, so
-/// only commands that change nothing may call this.
+/// Prints one line of a command that streams its output without end. Exits the process successfully if the
+/// reader has closed the pipe, so only commands that change nothing may call this.
 pub fn stream_line(text: &str) {
     stream(&sanitize(text));
 }
@@ -54,7 +54,7 @@ pub fn redraw(text: &str) {
 
 /// Prints a line to standard error.
 pub fn error(text: Arguments<'_>) {
-    // There is nowhere to report a failure.
+    // Ignore a failed write to standard error, because there is nowhere else to report it.
     drop(writeln!(stderr(), "{}", sanitize(&text.to_string())));
 }
 

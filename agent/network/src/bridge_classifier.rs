@@ -47,13 +47,14 @@ async fn classify(
     driver: &Driver,
     mut foreign: BTreeSet<String>,
 ) -> Result<(), NetworkError> {
-    // The first network update has not listed the interfaces yet, or the host has no bridge.
+    // `foreign` is empty if the host has no bridge, or if the first network update has not listed the
+    // interfaces yet.
     if foreign.is_empty() {
         return Ok(());
     }
     let networks = engine.bridge_networks().await?;
     let snapshot = driver.links().snapshot().await?;
-    // Record only the bridges that still exist as foreign (not Docker's). A bridge that has vanished during
+    // Record a bridge as foreign (not Docker's) only if it still exists. A bridge that has vanished during
     // `SETTLE_DELAY` may have been Docker's, and Docker may create it again under the same name.
     foreign.retain(|name| !networks.contains_key(name) && snapshot.bridges.contains(name));
     let gwbridge = networks

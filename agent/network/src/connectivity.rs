@@ -162,7 +162,8 @@ impl Tester<'_> {
             .as_ref()
             .map_or(&[][..], |swarm| &swarm.managers);
         self.dials.set_managers(managers, now);
-        // This forces a new report of the faults, because the host names in the messages may have changed.
+        // Forget which faults were reported, so that they are reported again. The host names in their
+        // messages may have changed.
         self.reported = None;
     }
 
@@ -230,7 +231,7 @@ impl Tester<'_> {
         }));
         let is_first = self.setup.report.borrow().unreachable.is_none();
         let is_tested = !is_first || self.checker.is_complete() || now >= FIRST_ROUND_TIMEOUT;
-        // The end of the first round is reported even if the faults have not changed.
+        // When the first round of tests ends, send a report even if the faults have not changed.
         let has_first_round_ended = is_first && is_tested;
         if self.reported.as_ref() == Some(&faults) && !has_first_round_ended {
             return;

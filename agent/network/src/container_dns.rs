@@ -74,8 +74,8 @@ impl Resolvers {
         self.shared.statuses.subscribe()
     }
 
-    /// Starts resolvers for new containers, and stops the resolvers of containers that are gone. Give `table`
-    /// to the DNS server before this call.
+    /// Starts resolvers for new containers, and stops the resolvers of containers that are gone. The caller
+    /// must already have given `table` to the DNS server.
     pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
         let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {
@@ -141,8 +141,9 @@ impl Shared {
         }
     }
 
-    /// Serves queries even before the redirect rules are installed, because after an agent restart the old
-    /// rules still send queries to the sockets.
+    /// Serves one container's DNS queries, and installs the rules that redirect the queries to Skep's
+    /// sockets. Serving does not wait for the rules, because after an agent restart the previous agent's
+    /// rules already redirect queries.
     async fn serve(
         &self,
         number: u32,

@@ -29,14 +29,15 @@ pub struct DenyListWriter {
 }
 
 impl DenyListWriter {
-    /// Updates the eBPF maps. This call blocks. After an error, the next call compares the entire list with
-    /// the maps.
+    /// Writes the bans and exemptions to the eBPF maps. This call blocks. Normally it writes only the changes
+    /// since the previous call. After an error, the next call compares the entire list with the maps.
     pub fn sync_maps(&mut self, datapath: &mut Datapath, rules: &DenyRules) -> Result<(), DatapathError> {
         if self.maps.as_ref() == Some(rules) {
             return Ok(());
         }
         let written = self.maps.take();
-        // Exemptions are written before the bans and cleared after them, so that no node is ever banned.
+        // Write the exemptions before adding bans, and clear the exemptions only after removing the last ban.
+        // Otherwise a node of the swarm could be banned for a moment.
         if !rules.list.is_empty()
             && written
                 .as_ref()

@@ -115,8 +115,8 @@ impl State {
         self.file.save(&self.records)
     }
 
-    /// Releases unused ports and saves the records after a removal. A failure is only logged, because
-    /// [`Driver::prune`] cleans up later.
+    /// Releases unused ports and saves the records, after an endpoint, its ports or a network was removed. If
+    /// saving fails, the error is only logged, because [`Driver::prune`] cleans up later.
     fn save_after_removal(&mut self) {
         self.ports.release_unused(&self.records.endpoints);
         self.previous_ports
@@ -235,9 +235,9 @@ impl Driver {
         self.shared.data_plane.send_replace(plane);
     }
 
-    /// Sets the reason why the data plane cannot start for now. A call that needs the data plane then fails
-    /// at once with that reason. Waiting would block Docker, which serves no client until it has tried to
-    /// start its containers.
+    /// Sets the reason why the data plane cannot start for now. A call from Docker that needs the data plane
+    /// then fails at once with that reason. If the call waited instead, it would block Docker's start-up:
+    /// Docker serves no client until it has tried to start its containers.
     pub fn set_startup_error(&self, reason: Option<String>) {
         self.shared.startup_error.send_replace(reason);
     }

@@ -68,9 +68,9 @@ fn log_events_error(error: &io::Error) {
 
 async fn check(status: &watch::Sender<FirewallStatus>) {
     let table = nft::exists().await;
-    // The network reconciler is notified at once, because the remaining checks may be slow. It is notified
-    // again at every check while the table is missing, because its attempt to restore the table may have
-    // failed.
+    // If Skep's nftables table is missing, notify the network reconciler now, because the checks below may be
+    // slow. Notify it again at every check until the table is back, because its attempt to restore the table
+    // may have failed.
     let is_gone = matches!(table, Ok(false));
     status.send_if_modified(|status| {
         status.is_table_missing = is_gone;

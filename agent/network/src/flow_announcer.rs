@@ -16,11 +16,11 @@ use crate::core::problems::Problem;
 
 /// The minimum pause between two rounds of announcements, because the tasks of services change in bursts.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
-/// The pause after a round of announcements is at least this multiple of the round's duration, because a
-/// round reads all flows.
+/// The minimum pause after a round of announcements is the round's duration times this factor, up to
+/// `FlowRoutes::INTERVAL`. A round reads all flows, so it can take long.
 const PAUSE_FACTOR: u32 = 4;
-/// After a change, the flows are announced a second time after this delay, because other nodes may apply the
-/// change later than this node.
+/// A change of the load balancer's tables triggers two rounds of announcements, separated by this delay. The
+/// second round is for nodes that apply the change later than this node.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs a round of announcements after each update of `routes`, forever. `problem` is set while rounds fail.

@@ -78,7 +78,7 @@ impl Network {
             }
             if sender.receiver_count() == 0 {
                 let mut subscribers = self.flow_subscribers.lock().await;
-                // The count is checked again, because a new reader may have subscribed before the lock was
+                // Count the readers again, because a new reader may have subscribed before the lock was
                 // taken.
                 if sender.receiver_count() == 0 {
                     *subscribers = None;

@@ -41,8 +41,8 @@ pub struct IngressIpv6 {
 }
 
 impl IngressIpv6 {
-    /// The state of the `existing` endpoints starts as unknown, because an earlier agent may have configured
-    /// their addresses.
+    /// `existing` has the endpoints that are already connected. It is unknown whether they have their IPv6
+    /// addresses, because an earlier agent process may have added them.
     pub fn new(existing: &BTreeMap<String, ConnectedEndpoint>) -> Self {
         let samples = watch::Sender::default();
         let (sender, warnings) = watch::channel(Vec::new());

@@ -159,8 +159,9 @@ impl Network {
         self.probe.alive.clone()
     }
 
-    /// Whether this node reaches no other node: every other node is marked as dead or does not respond to
-    /// probes. The second condition is needed because an isolated node never marks other nodes as dead.
+    /// Whether this node is cut off from all other nodes. That is the case if each of them is marked as dead
+    /// or does not respond to probes. The marks alone are not enough, because an isolated node never marks
+    /// other nodes as dead.
     pub fn is_isolated(&self) -> bool {
         let alive = self.probe.alive.borrow().clone();
         let faults = self.probe.path_faults.borrow().clone();
@@ -309,7 +310,7 @@ impl Network {
             let removed = remove_local_networks(&self.engine, &self.driver).await;
             errors.extend(removed.err().map(Into::into));
         }
-        // The helper tasks are stopped first, before the objects that they manage are removed.
+        // Stop the helper tasks before the objects that they manage are removed.
         for helper in self.helpers.lock().await.drain(..) {
             helper.abort();
             if let Err(error) = helper.await

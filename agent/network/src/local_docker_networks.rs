@@ -62,8 +62,8 @@ impl Network {
         let mut has_leftover = false;
         for local in self.engine.local_networks().await? {
             if local.network_id != network.network_id {
-                // A new network can reuse the name and subnet of a removed network at once. The removed
-                // network's leftover local network may then conflict with the new network.
+                // A new swarm network can reuse the name and subnet of a removed one at once. So remove the
+                // local Docker networks of removed swarm networks, which could conflict with the new network.
                 let removed = !is_assigned(&assignments, &local.network_id);
                 has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
                 continue;

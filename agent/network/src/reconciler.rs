@@ -40,7 +40,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly
 /// from Skep itself.
 const LINK_DEBOUNCE: Duration = Duration::from_millis(100);
-/// After an interface change, the next update waits this multiple of the last update's duration, because an
+/// After an interface change, the next update is delayed by the last update's duration times this factor. An
 /// update is slow on a node with hundreds of containers.
 const LINK_DEBOUNCE_FACTOR: u32 = 10;
 
@@ -178,8 +178,8 @@ impl NetworkReconciler {
         self.publish_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?started_at.elapsed(), "network pass");
-        // The index is published after the problems. A task that waits for the index therefore also sees the
-        // problems of this update.
+        // Publish the applied Raft index only after the problems, so that a task that waits for the index
+        // also sees the problems of this update.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }

@@ -260,9 +260,9 @@ impl Tunnel {
                 .set_up_wireguard(&device_name(pair.slot), address, mtu)
                 .await?;
         }
-        // WireGuard changes a peer's endpoint by itself when packets arrive. So the desired configuration is
-        // compared with the last applied one, not with the device's actual state. The actual state is used
-        // only if the device has an unexpected private key.
+        // Compare the desired configuration with the last applied one, not with the device's actual state,
+        // because WireGuard changes a peer's endpoint by itself when packets arrive. Use the actual state
+        // only if no configuration was applied yet, or if the device has an unexpected private key.
         let is_same = status.device.private_key == desired.private_key;
         let from = applied
             .map(|(applied, _)| applied)

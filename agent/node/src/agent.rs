@@ -59,7 +59,8 @@ const REVERSE_TUNNEL_BACKLOG: usize = 16;
 /// # Errors
 /// The host is unsuitable (the error says how to fix it), or the state directory or a socket cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    // This check comes first, because the following steps write to the state directory.
+    // Check the state directory's format before anything else, because the following steps write to that
+    // directory.
     skep_manager::state_dir::check_format(&options.state_dir)?;
     let docker_socket = docker_socket::engine_socket(options.docker_socket.as_deref());
     check_host(&docker_socket)?;
@@ -260,8 +261,9 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the Engine's data root if the Engine is in Swarm mode, and never returns otherwise. The agent must
-/// report readiness without waiting for this, because systemd starts the Engine after the agent.
+/// Returns the Engine's data root if the Engine is in Swarm mode. If it is not, this future stays pending
+/// forever. The agent must report readiness without waiting for this function, because systemd starts the
+/// Engine only after the agent is ready.
 async fn detect_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {

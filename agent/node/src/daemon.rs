@@ -169,7 +169,7 @@ impl Daemon {
     /// Stops the membership's async tasks. Containers, tables and forwarding stay in place.
     pub async fn shut_down(&self) {
         let member = self.lock_member().await.take();
-        // The state is not set to `Inactive`, because that would mean that the node has left its swarm.
+        // Set the state to `Pending`, because `Inactive` would mean that the node has left its swarm.
         self.state.send_replace(State::Pending);
         if let Some(member) = member {
             for error in member.stop(false).await {

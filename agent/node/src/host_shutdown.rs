@@ -31,7 +31,8 @@ const TEMP_SETTINGS: &str = "/run/skep/daemon.json";
 /// # Errors
 /// When Docker cannot be configured to stop the containers.
 pub async fn run() -> anyhow::Result<()> {
-    // The unit is also stopped when the package is removed.
+    // systemd also runs this command when the package is removed. Do nothing unless the host is shutting
+    // down.
     if !systemd::is_stopping().await? {
         return Ok(());
     }
@@ -44,7 +45,8 @@ pub async fn run() -> anyhow::Result<()> {
     if !has_settings || !engine.info().await?.live_restore {
         return Ok(());
     }
-    // The real file is not changed, because the option must be on again at the next boot.
+    // Turn `live-restore` off by mounting a modified copy over `daemon.json` while Docker reloads it. The
+    // real file stays unchanged, because the option must be on again at the next boot.
     fs::write(
         TEMP_SETTINGS,
         live_restore::render_disabled(Path::new(DAEMON_JSON))?,

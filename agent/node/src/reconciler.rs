@@ -351,7 +351,7 @@ impl Reconciler {
     }
 
     fn schedule_retry(&mut self, task_id: TaskId, reason: &str) {
-        // The first failure is not shown, because it may be transient.
+        // Report the error only from the second failure on, because a single failure may be transient.
         if self.backoffs.contains_key(&task_id) {
             self.report_start_error(&task_id, reason);
         }
@@ -391,10 +391,12 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Handles one container event. Most events trigger an inspection. An exit is recorded directly, because
-    /// the Engine responds to inspections only after it has torn down the exited container's network. But if
-    /// an inspection is already in flight, its outdated result could overwrite the exit, so the container is
-    /// inspected again.
+    /// Handles one container event. Most events trigger an inspection of the container.
+    ///
+    /// An exit is recorded without an inspection, because the Engine responds to inspections only after it
+    /// has torn down the exited container's network. The exception is an exit that arrives while an
+    /// inspection is in flight. That inspection's outdated result could overwrite the exit, so the container
+    /// is inspected again.
     fn handle_event(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");

@@ -129,8 +129,8 @@ impl Relay {
                 *self.down_since.lock() = None;
                 return Some(agent);
             }
-            // The unit must be stopped in two consecutive checks, because systemd briefly reports it as
-            // inactive during a restart.
+            // The agent counts as stopped only if systemd reports its unit as stopped in two consecutive
+            // checks, because the unit is briefly inactive during a restart.
             let is_stopped = self.is_stopped().await;
             if self.downtime() > self.wait_timeout || (was_stopped && is_stopped) {
                 return None;
@@ -154,8 +154,9 @@ impl Relay {
         down_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Resets the downtime when the agent is back. This runs in the background, because the agent may recover
-    /// and go down again between two requests.
+    /// Resets `down_since` when the agent is back. This runs in the background, because the agent may recover
+    /// and go down again between two requests. The second outage would otherwise be timed from the start of
+    /// the first.
     async fn watch_for_recovery(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(RETRY_DELAY).await;

@@ -145,8 +145,8 @@ pub struct MemberChannels {
     pub relays: broadcast::Sender<TunnelRequest>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,
-    /// Counts writes to the state directory. A node that leaves waits for them before it empties the
-    /// directory.
+    /// Tracks the writes to the state directory that are in progress. A node that leaves its swarm waits for
+    /// them before it empties the directory.
     pub writes: TaskTracker,
 }
 

@@ -56,8 +56,8 @@ impl Storage {
         }
     }
 
-    /// Writes the assignments to disk. Call this before acting on them, so that they survive a crash if the
-    /// disk works.
+    /// Writes the assignments to disk. Call this before acting on the assignments, so that they survive a
+    /// crash. A failed write is retried by `check`.
     pub async fn store(&mut self, desired: &DesiredState) {
         self.unwritten = Some(desired.clone());
         self.check().await;

@@ -11,18 +11,18 @@ pub struct Options {
     /// The approximate memory limit for the lists of files and hashes, in bytes. Each file takes 1 KB, and
     /// each GB of data takes 1 MB. The default is a quarter of the host's memory.
     pub memory: u64,
-    /// If a file changed within this time before a pass, the next pass reads it again, even if its timestamps
-    /// stay the same. The value must exceed the timestamp resolution (at most 1 s) plus the time that a write
-    /// takes to reach the file.
+    /// If a file changed less than this long before a pass, the following pass reads the file again, even if
+    /// its timestamps stay the same. The value must exceed the timestamp resolution (at most 1 s) plus the
+    /// time that a write takes to reach the file.
     pub settle: Duration,
     /// Whether the receiver syncs each pass to disk. Turn this off to save time if the data is useless after
     /// a crash anyway.
     pub is_durable: bool,
-    /// How long the target of `replication` keeps a recovery point after the next one has arrived. It drops
-    /// recovery points sooner while the free space is below twice `keep_free`.
+    /// How long a standby keeps a recovery point after the next one has arrived. The standby drops recovery
+    /// points sooner while its free space is below twice `keep_free`.
     pub history: Duration,
-    /// Limits the size of the journal of `replication` to twice the size of the data plus this many bytes.
-    /// The journal keeps growing while replication rounds end without a commit.
+    /// Limits a standby's redo journal to twice the size of the replicated data plus this many bytes. The
+    /// limit is needed because the journal keeps growing while replication rounds end without a commit.
     pub max_backlog: u64,
     /// Whether `replication::unpack` may hard-link files to the standby copy instead of copying them. This
     /// takes no space, but **a write to such a file changes the standby copy.**

@@ -42,7 +42,7 @@ pub struct NodeContext {
     /// The lock that lets only one freeze of containers run at a time. Otherwise the end of one freeze would
     /// thaw the containers of another.
     pub freezing: Arc<Mutex<()>>,
-    /// Tracks writes to the state directory. A node that leaves waits for them before it empties the
-    /// directory.
+    /// Tracks the writes to the state directory that are in progress. A node that leaves its swarm waits for
+    /// them before it empties the directory.
     pub writes: TaskTracker,
 }

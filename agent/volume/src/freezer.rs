@@ -48,8 +48,9 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
         .into_iter()
         .find_map(|(controller, file)| {
             let cgroup_dir = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
-            // Find the ancestor cgroup that is named after the container, because its init process may have
-            // moved into a child cgroup. A cgroup without the container's id may hold other programs.
+            // Find the ancestor cgroup that is named after the container, because the container's init
+            // process may have moved into a child cgroup. Never choose a cgroup without the container's id in
+            // its name: it may hold other programs.
             let is_container = |group: &&Path| {
                 group
                     .file_name()
@@ -96,7 +97,7 @@ pub fn kill(freezer_file: &Path) -> io::Result<()> {
             }
         }
     }
-    // With cgroup v1, a frozen process exits only after it is thawed.
+    // Thaw the killed processes, because with cgroup v1 a frozen process exits only after it is thawed.
     set_frozen(freezer_file, false)
 }
 
@@ -277,7 +278,7 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
         _ = terminate.recv() => (false, None),
         _ = interrupt.recv() => (false, None),
     };
-    // If this fails, the agent tries again and logs the error.
+    // If thawing fails here, the agent tries to thaw the containers itself, and logs the error.
     let is_thawed = thaw(freezer_files).is_ok();
     if let Some(error) = failure {
         drop(writeln!(io::stdout(), "{error}"));

@@ -158,8 +158,9 @@ struct Node {
 }
 
 impl Node {
-    /// Returns the volume's state. Also writes the marker for data that a move or a restore has installed.
-    /// Starting a task would write it too, but there may be no task to start.
+    /// Returns the volume's state. If a move or a restore has installed the volume's data, also writes the
+    /// marker file that identifies the data. Starting a task would write the marker too, but there may be no
+    /// task to start.
     async fn state(&self, assignment: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
         let name = &assignment.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {

@@ -93,8 +93,8 @@ async fn update_config(
     result
 }
 
-/// Adapts the leases to the assignments. A failure for one lease does not hold back the others. Returns the
-/// first error.
+/// Updates the leases in the watchdog's `config` to match the assignments. If one lease cannot be updated,
+/// the others still are. Returns the first error.
 async fn update_leases<F: Future<Output = Result<Option<Vec<PathBuf>>, VolumeError>>>(
     config: &mut WatchdogConfig,
     assignments: &Assignments,
@@ -122,8 +122,8 @@ async fn update_leases<F: Future<Output = Result<Option<Vec<PathBuf>>, VolumeErr
             continue;
         }
         result = result.and(dirs.map(drop));
-        // Keep the lease's old terms until all its volumes are found. The watchdog needs the volumes'
-        // directories to find the containers.
+        // Keep the lease's old terms until all volumes of the new terms are found on this node. The watchdog
+        // needs the volumes' directories to find the containers.
         if let Some(mut old) = old {
             old.assignment.is_lost = assignment.is_lost;
             config.leases.insert(id.clone(), old);

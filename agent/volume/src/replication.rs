@@ -116,8 +116,9 @@ async fn reconcile<C, S>(
             let gone = tasks.sync(&current.assignments.replications, |assignment| {
                 start(new, assignment)
             });
-            // The swarm's generation changes when the managers are restored from a backup. They may then have
-            // forgotten a replication, so a missing one does not count as dropped.
+            // The swarm's generation changes when the managers are restored from a backup. Restored managers
+            // may have forgotten a replication. So a replication that disappears together with a change of
+            // generation does not count as dropped.
             let gone = if generation.replace(new) == Some(new) {
                 gone
             } else {

@@ -166,16 +166,16 @@ async fn create_attached(
         return Err(bad_request(reason));
     }
     let is_old = engine < MULTIPLE_ENDPOINTS;
-    // An old Engine expects the MAC address on the container, not on its endpoint. Do not move the address if
-    // the primary network is an overlay, because an overlay derives the MAC address from the IP address.
+    // An Engine below API 1.44 expects the MAC address on the container, not on its endpoint. Do not move the
+    // MAC address if the primary network is an overlay, because an overlay derives it from the IP address.
     if is_old && mode_attachments.clone().next().is_none() {
         engine_compat::move_mac_address(&mut body);
     }
     if !attachments.is_empty() {
         container_request::write_attachments(&mut body, attachments);
-        // On newer Engines, put the network's name in `NetworkMode`. These Engines resolve `NetworkMode` at
-        // every connect, and an id becomes stale when the node recreates the network. Older Engines need the
-        // id, because they allow two networks with the same name.
+        // From API 1.44 on, put the network's name in `NetworkMode` instead of its id. These Engines resolve
+        // `NetworkMode` at every connect, and the id becomes stale when the node recreates the network. Older
+        // Engines need the id, because they allow two networks with the same name.
         if !is_old && let Some(attachment) = mode_attachments.clone().next() {
             body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
         }
@@ -213,8 +213,9 @@ async fn create_attached(
     json_response(StatusCode::CREATED, &created)
 }
 
-/// Completes the attachments of a newly created container. Connects it to the networks that an old Engine did
-/// not accept in the create request. Then reports which container owns the attachments.
+/// Finishes attaching a newly created container. First connects it to the `deferred` networks, which an old
+/// Engine could not accept in the create request. Then reports the container's id to the swarm for each
+/// attachment.
 async fn finish_attachments(
     api: &Api,
     id: &str,

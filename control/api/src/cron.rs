@@ -104,8 +104,8 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let concurrency = match settings.concurrency {
         _ if replace => Concurrency::Replace,
         Concurrency::Allow => Concurrency::Allow,
-        // A manual run stops a run in progress only if the request sets `replace`, whatever the service's
-        // setting is. The user may not know that a run is in progress.
+        // A manual run stops a run in progress only if the request sets `replace`. The service's own setting
+        // `Replace` is not enough, because the user may not know that a run is in progress.
         Concurrency::Forbid | Concurrency::Replace => Concurrency::Forbid,
     };
     let run = RunService {

@@ -129,8 +129,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
-    /// Waits until this node's manager is no longer `current`. Returns the new manager, or `None` if the node
-    /// has none.
+    /// Waits until the manager that runs on this node differs from `current`, because a manager has started
+    /// or stopped. Returns the manager that now runs, or `None` if there is none.
     async fn wait_manager_change(&self, current: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
     /// Whether this worker still has the Raft store from its time as a manager, and could resume from it.
     fn has_retained_store(&self) -> bool;

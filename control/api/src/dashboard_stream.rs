@@ -99,7 +99,8 @@ async fn run_publisher(api: Arc<Api>, manager: Arc<Manager>, updates: Sender) {
         () = wait_for_no_readers(&api, &updates) => {}
         () = api.shutdown.cancelled() => {}
     }
-    // Any remaining readers will reconnect, which starts a new publisher.
+    // This publisher has ended, so remove its channel. Any remaining readers will reconnect, which starts a
+    // new publisher.
     api.watch.slot().take_if(|sender| Arc::ptr_eq(sender, &updates));
 }
 

@@ -78,7 +78,8 @@ pub async fn watch(api: Arc<Api>) {
 }
 
 async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
-    // A manager that has just started must first catch up with the log.
+    // Wait until this manager has caught up with the Raft log. A manager that has just started would
+    // otherwise publish old changes as new events.
     while manager.barrier().await.is_err() {
         tokio::time::sleep(NO_LEADER_RETRY_DELAY).await;
     }
@@ -129,7 +130,8 @@ pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiR
     }
     let (mut parts, body) = response.into_parts();
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    // Subscribe before responding, so that the client gets every event that follows the response.
+    // Subscribe to the swarm's events before responding, so that the client gets every event that happens
+    // after the response.
     let subscription = api.events.subscribe(span);
     tokio::spawn(merge(Arc::clone(api), body, subscription, filters, span, sender));
 

@@ -209,8 +209,8 @@ where
     let stopping = async {
         shutdown.cancelled().await;
         let deadline = Instant::now() + SHUTDOWN_GRACE;
-        // Wait for the first request of a new connection. hyper would otherwise close the connection without
-        // a response, although the request is on its way.
+        // If the connection has carried no request yet, wait for its first request before shutting it down.
+        // hyper would otherwise close the connection without a response, although the request is on its way.
         drop(timeout_at(deadline, stage.wait_for(|stage| *stage != RequestStage::New)).await);
         deadline
     };

@@ -158,7 +158,7 @@ async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> Option<bool> {
 
 async fn moved_tag_warning(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Option<String> {
     let tag = &spec.task.container.image;
-    // Ignore errors, because scaling must work while the Engine is down.
+    // Skip the warning if the image cannot be inspected, because scaling must work while the Engine is down.
     let inspected = inspect(api, tag).await.ok()??;
     (choose(tag, &inspected, &api.manager_id(), Some(image)) != *image).then(|| {
         let name = &spec.name;
@@ -172,8 +172,8 @@ async fn adopt(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Result<bool
     adopted.map_err(|error| unavailable(format!("cannot tag the image {tag}: {error}")))
 }
 
-/// Copies the image to the nodes that run the `replaced` service, and ensures that at least two nodes have
-/// the image. Records these nodes in `image`.
+/// Copies the image to the nodes that run `replaced`, the service that is about to get this image. Ensures
+/// that at least two nodes have the image, and records the nodes in `image.nodes`.
 async fn distribute(
     api: &Api,
     manager: &Manager,
@@ -279,8 +279,8 @@ pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, bod
 /// `POST /images/prune`. Keeps the local images, because no registry has them and a rollback may need them.
 pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
     let api = Arc::clone(api);
-    // Use a separate async task, which continues if the client disconnects. It must remove the temporary
-    // containers that protect the images from pruning.
+    // Prune in a separate async task, which continues if the client disconnects. The task must always finish,
+    // because it removes the temporary containers that protect the images from pruning.
     let pruned = tokio::spawn(async move {
         let store = ImageStore::from(&api.engine);
         let images = store.list().await?;
@@ -291,8 +291,8 @@ pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
             }
             let (parts, body) = proxy_with_body(&api, call, Vec::new()).await?.into_parts();
             let body = read(body, "/images/prune").await?;
-            // Tag the images with their references again. Pruning keeps an image that is in use, but removes
-            // all of its tags except one.
+            // Restore each image's reference tag (`skep.local/...`). Pruning keeps an image that is in use,
+            // but removes all of its tags except one.
             for (reference, id) in &images {
                 store.tag(id, reference).await?;
             }

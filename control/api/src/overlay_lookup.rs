@@ -19,8 +19,8 @@ use crate::response::{api_error, bad_request, lookup, require_manager};
 /// Docker's error for the scope `swarm` on a node that is not in a swarm.
 pub(super) const NO_SWARM_MESSAGE: &str = "cannot create a swarm scoped network when swarm is not active";
 
-/// Returns the overlays that this node knows, and their local networks. A manager knows all overlays of the
-/// swarm. A worker knows only those that it hosts.
+/// Returns the overlays that this node knows, and the local Docker networks that represent them. A manager
+/// knows all overlays of the swarm. A worker knows only those that are in use on it.
 pub fn known_networks(daemon: &dyn NodeDaemon) -> LocalNetworks {
     let overlays: BTreeMap<NetworkId, NetworkAssignment> = match daemon.membership() {
         Membership::Manager(_, manager) => {
@@ -38,8 +38,9 @@ pub fn known_networks(daemon: &dyn NodeDaemon) -> LocalNetworks {
     LocalNetworks::new(daemon.local_network_ids(), overlays)
 }
 
-/// Finds an overlay by its full id, its name, or a prefix of its local network's id. A match cannot also mean
-/// another network of the Engine, so the caller need not ask the Engine first.
+/// Finds an overlay by its full id, its name, or a prefix of its local network's id. If `reference` matches
+/// in one of these ways, it cannot also name another network of the Engine. The caller therefore need not ask
+/// the Engine first.
 pub fn find_overlay<'a>(local_networks: &'a LocalNetworks, reference: &str) -> Option<&'a NetworkAssignment> {
     local_networks
         .find_exact(reference)

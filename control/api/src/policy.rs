@@ -23,8 +23,8 @@ pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     let network = name_lookup::network(&state, reference)?;
     if let Some(isolation) = &mut request.isolation {
-        // Check the proxy names, and keep the current proxies if requested. A misspelled or missing proxy
-        // would make all sites behind it unreachable.
+        // Check that each proxy names an existing service. With `keep_proxies`, keep the network's current
+        // proxies instead. A misspelled or missing proxy would make all sites behind it unreachable.
         for proxy in &mut isolation.proxies {
             *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }

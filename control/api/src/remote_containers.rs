@@ -51,8 +51,8 @@ pub enum Caller {
 }
 
 pub enum Location {
-    /// The container is on this node, or does not exist. Holds the container's name in the Engine, if the
-    /// client used a different name.
+    /// The container is on this node, or does not exist. The value is the container's name in the Engine, if
+    /// the client used a different name.
     Local(Option<String>),
     Remote(Arc<RemoteContainer>),
 }
@@ -87,7 +87,7 @@ pub async fn locate(api: &Api, reference: &str) -> Result<Location, ApiError> {
         // The Engine resolves the ids of local containers itself.
         Some(Location::Local(_)) if !is_name => Ok(Location::Local(None)),
         Some(Location::Local(Some(name))) if name == reference => Ok(Location::Local(None)),
-        // A local container with exactly this name takes precedence.
+        // A local container with exactly this name takes precedence over a task that the name matches.
         Some(_) if is_name && api.engine.inspect_container(reference).await?.0 == StatusCode::OK => {
             Ok(Location::Local(None))
         }

@@ -62,7 +62,8 @@ async fn fetch_node(api: &Api, node_id: &NodeId) -> Option<NodeUsageStats> {
     let idle = api.usage_cache.take_connection(node_id);
     let is_reused = idle.is_some();
     match fetch_remote(api, node_id, idle).await {
-        // Retry on a new connection, because the node may have restarted since the cached one was last used.
+        // The cached connection failed. Retry on a new connection, because the node may have restarted since
+        // the cached connection was last used.
         Err(_) if is_reused => fetch_remote(api, node_id, None).await,
         reply => reply,
     }

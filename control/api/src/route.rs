@@ -240,7 +240,8 @@ async fn route_swarm(
     query: &Query,
 ) -> ApiResult {
     if method == "GET" {
-        // A read sees every write that any manager has acknowledged, or fails because there is no leader.
+        // Wait until this manager has applied every write that any manager has acknowledged, so that the read
+        // sees those writes. This fails if there is no leader.
         require_manager(api.daemon.membership())?.barrier().await?;
     }
     match (method, segments) {

@@ -61,8 +61,8 @@ pub async fn handle(
     ok(&response)
 }
 
-/// Validates the new content. Returns whether it differs from the stored content, and which services use
-/// different content.
+/// Validates `data` as the new content of `object`. Returns whether `data` differs from the stored content,
+/// and which services use a revision whose content differs from `data`.
 fn compare(
     state: &ClusterState,
     kind: SecretOrConfigKind,

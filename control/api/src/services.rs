@@ -34,7 +34,7 @@ use crate::{Api, label_checks, local_images};
 const STATUS_SINCE: ApiVersion = ApiVersion::v1(41);
 
 pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> ApiResult {
-    // API versions before 1.41 have no status.
+    // API versions before 1.41 do not have the query parameter `status`.
     let with_status = version.is_none_or(|version| version >= STATUS_SINCE) && bool_value(query, "status")?;
     let manager = require_manager(api.daemon.membership())?;
     let filters = filters(query, &["id", "name", "label", "mode", "runtime"])?;
@@ -83,8 +83,8 @@ async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<(S
     Ok((spec, is_read_back))
 }
 
-/// Refuses swap without a memory limit, and fills in the same values as Swarm (moby
-/// daemon/cluster/convert/service.go).
+/// Refuses a swap setting without a memory limit. Also sets the runtime and the isolation, and clears the
+/// credential spec, as Swarm does (moby daemon/cluster/convert/service.go).
 fn normalize_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
     let task = &mut spec.task;
     let resources = task.resources.as_ref();

@@ -105,7 +105,7 @@ fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> 
         );
         return Err(bad_request(text));
     }
-    // The secrets and configs may not exist yet, so only their targets are checked.
+    // The secrets and configs may not exist yet, so check only their target paths in the container.
     let container = &mut spec.task.container;
     for reference in container.secrets.iter_mut().chain(&mut container.configs) {
         reference.id = reference.name.as_str().into();

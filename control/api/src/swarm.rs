@@ -63,7 +63,8 @@ struct JoinBody {
 
 fn refuse_if_member(membership: &Membership) -> Result<(), ApiError> {
     match membership {
-        // For a broken membership, the daemon decides whether the operation may be retried.
+        // `Broken` means that the stored swarm data is incomplete, or that a membership change was
+        // interrupted. Let the request pass: the `NodeDaemon` decides whether the operation may be retried.
         Membership::Inactive | Membership::Broken { .. } => Ok(()),
         _ => Err(unavailable(
             "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
@@ -305,8 +306,8 @@ pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Resul
     update_labels(&manager, &state, labels).await
 }
 
-/// Sets or removes labels whose values were computed from `state`. Fails if the swarm's record has changed
-/// since then, so that no concurrent update is lost.
+/// Sets or removes labels of the swarm, with values that were computed from `state`. Fails if the swarm's
+/// `Cluster` record has changed since `state` was read, so that no concurrent update is lost.
 pub async fn update_labels(
     manager: &Manager,
     state: &ClusterState,

@@ -113,7 +113,8 @@ pub async fn info(api: &Api) -> ApiResult {
         return json_response(status, &info);
     }
     info["Swarm"] = crate::swarm::info(api);
-    // The CLI shows only the top-level warnings (moby daemon/server/router/system).
+    // Copy the swarm's warnings to the top-level `Warnings`, because the CLI shows only those (moby
+    // daemon/server/router/system).
     if let Some(swarm_warnings) = info["Swarm"]["Warnings"].as_array().cloned() {
         match info["Warnings"].as_array_mut() {
             Some(warnings) => warnings.extend(swarm_warnings),

@@ -75,8 +75,8 @@ async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
         return proxy_request(api, call).await;
     }
     let deleted = prune_anonymous(api, &filters).await?;
-    // The reclaimed space is reported as 0, because an older Engine would have to measure all of its data to
-    // compute it.
+    // Report the reclaimed space as 0. To get the real value, an older Engine would have to measure all of
+    // its data.
     ok(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": 0}))
 }
 
@@ -90,7 +90,8 @@ async fn prune_anonymous(api: &Api, filters: &Filters) -> Result<Vec<String>, Ap
         if volume["Driver"] != "local" || !is_anonymous(name) || !filters.should_prune(&labels) {
             continue;
         }
-        // A volume that a container has started to use in the meantime is kept.
+        // If a container has started to use the volume since it was listed, the removal fails and the volume
+        // is kept.
         let path = format!("/volumes/{name}");
         let (status, _) = api.engine.request(Method::DELETE, &path, None).await?;
         if status == StatusCode::NO_CONTENT {

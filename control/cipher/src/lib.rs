@@ -1,7 +1,7 @@
 //! Encrypts a manager's Raft store, keys and backups with XChaCha20-Poly1305.
 //!
-//! This is a crate of its own so that debug builds can optimize it. The library's generic code is compiled
-//! in the crate that calls it, and is 250 times slower without optimization.
+//! This is a crate of its own so that debug builds can optimize it. The cipher library's code is generic, so
+//! it is compiled as part of the crate that calls it. Without optimization, that code is 250 times slower.
 
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};

@@ -76,7 +76,8 @@ impl SwarmClock {
     }
 
     /// Sets the swarm's time to the median of this manager's clock and `clocks`, which come from the other
-    /// managers. If the number of clocks is even, the previous swarm time is added to break the tie.
+    /// managers. An even number of clocks has no middle value, so the current estimate of the swarm's time
+    /// then counts as one more clock.
     pub fn update(&self, mut clocks: Vec<Timestamp>) {
         clocks.push(self.local.now());
         if clocks.len().is_multiple_of(2) {

@@ -73,8 +73,8 @@ pub struct LeaderRunner {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
     events: Arc<Mutex<mpsc::Receiver<NodeEvent>>>,
-    /// Whether the loops run, and the leader lease is valid. [`background_jobs`] need the lease, because they
-    /// act outside the swarm.
+    /// Whether the leader's loops are running and its lease is valid. [`background_jobs`] run only with a
+    /// valid lease, because they have effects outside the swarm.
     pub is_leading: watch::Sender<bool>,
     pub dispatcher: Arc<Dispatcher>,
     pub members: Arc<Members>,
@@ -82,8 +82,9 @@ pub struct LeaderRunner {
     pub audit: Arc<Audit>,
 }
 
-/// Ends the sessions and jobs of a term on drop, even if the manager stops during the term. Otherwise a
-/// session blocked on the report queue would keep the stopped manager in memory forever.
+/// When dropped, ends the node sessions and background jobs of this leader's term, even if the manager stops
+/// during the term. Otherwise a session that waits for space in the report queue would keep the stopped
+/// manager in memory forever.
 struct TermGuard<'a>(&'a LeaderRunner);
 
 impl Drop for TermGuard<'_> {

@@ -51,8 +51,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// receiver also stops the stream on the node.
     async fn node_log(&self, node_id: &NodeId, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
     /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node
-    /// itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the
-    /// node is not available.
+    /// itself if `container_id` is empty. `uid` is the id of the user who made the request, if known. Returns
+    /// `None` if the node is not available.
     async fn open_tunnel(
         &self,
         node_id: &NodeId,

@@ -11,8 +11,8 @@ pub struct Subject {
     pub cluster_id: ClusterId,
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
-    /// The log position of the swarm's state when the certificate was issued. At that position, the state
-    /// listed this node with this Raft id.
+    /// The position in the Raft log at which the certificate was issued. At that position, the swarm's state
+    /// listed the node `node_id` with the Raft id `raft_id`.
     pub since: LogPosition,
 }
 

@@ -1,5 +1,5 @@
-//! The state of floating IPs at the cloud provider. Active nodes report it in their description, and the
-//! managers forward it to all nodes.
+//! The state of floating IPs at the cloud provider. A node that holds a floating IP reports this state in its
+//! `NodeDescription`, and the managers forward the state to all nodes.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ pub struct ProviderReport {
 pub struct ProviderStatus {
     #[prost(enumeration = "ProviderState", tag = "1")]
     pub state: i32,
-    /// Where the provider has the address now, while the address is being moved. After a failure, the error
-    /// message.
+    /// While the address is being moved, this says where the provider currently has it. After a failure, this
+    /// is the error message.
     #[prost(string, tag = "2")]
     pub detail: String,
 }

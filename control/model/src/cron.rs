@@ -34,8 +34,8 @@ pub struct Run {
     /// The scheduled time. For a manually started run, this is the time of the request.
     #[prost(int64, tag = "1")]
     pub tick: Timestamp,
-    /// If this entry is a series of scheduled times without a run, the first of these times. `tick` is the
-    /// last.
+    /// One entry can stand for several scheduled times at which no run started. In that case, this is the
+    /// first of those times, and `tick` is the last.
     #[prost(int64, optional, tag = "2")]
     pub first_tick: Option<Timestamp>,
     #[prost(bool, tag = "3")]

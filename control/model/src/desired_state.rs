@@ -35,10 +35,11 @@ pub struct IndexMismatch {
 }
 
 impl DesiredState {
-    /// Returns the set that results from one message of the stream.
+    /// Applies one message of the assignment stream, and returns the resulting state.
     ///
     /// # Errors
-    /// [`IndexMismatch`] when the changes belong to another set, or when no COMPLETE set came first.
+    /// [`IndexMismatch`] if an INCREMENTAL message applies to another Raft index than this state's, or
+    /// arrives before the first COMPLETE message.
     pub fn apply(&self, message: &AssignmentsMessage) -> Result<DesiredState, IndexMismatch> {
         let complete = message.kind == AssignmentsKind::Complete as i32;
         if !complete && (!self.complete || message.applies_to != self.index) {
@@ -53,8 +54,8 @@ impl DesiredState {
             false => (*self.assignments).clone(),
         };
         assignments.apply(&message.changes);
-        // A new session resends all shards. Reuse the allocation of each unchanged shard, so that later
-        // comparisons are cheap.
+        // A new session resends all shards of the deny list. Reuse the allocation of each unchanged shard, so
+        // that later comparisons are cheap.
         for (id, shard) in assignments.deny_list.iter_mut().filter(|_| complete) {
             if let Some(known) = self.assignments.deny_list.get(id) {
                 shard.bans.share_with(&known.bans);

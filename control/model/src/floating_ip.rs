@@ -45,8 +45,8 @@ pub struct FloatingIp {
     /// The indexes of the nodes that grant the lease by majority, in ascending order.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// The index of the node that a user moved the address to. The planner does not rebalance such an
-    /// address. Reset to 0 when that node is no longer the first owner.
+    /// The index of the node that a user moved the address to. While this is set, the planner does not
+    /// rebalance the address. Reset to 0 when that node is no longer first in `owners`.
     #[prost(uint32, tag = "8")]
     pub moved_to: u32,
 }
@@ -67,8 +67,9 @@ pub struct RemoveFloatingIp {
     pub id: FloatingIpId,
 }
 
-/// Sets the owners and observers of floating IPs, as the leader has planned them. An entry whose precondition
-/// no longer holds is skipped, and the leader then plans again.
+/// Sets, for several floating IPs, the nodes that may hold the address (owners) and the nodes that grant its
+/// lease (observers). An entry whose precondition no longer holds is skipped, and the leader then plans
+/// again.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankFloatingIps {
     #[prost(message, repeated, tag = "1")]

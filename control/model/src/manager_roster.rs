@@ -1,13 +1,14 @@
 //! The list of managers that each node keeps. The list records the Raft log position at which it was created,
-//! and so does every certificate. `control/orchestrator/src/authorization.rs` compares these positions to
-//! decide which managers to accept.
+//! and every certificate records the position at which it was issued.
+//! `control/orchestrator/src/authorization.rs` compares these positions to decide which managers to accept.
 
 use prost::Message;
 
 use crate::NodeId;
 
-/// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may
-/// continue from an older log and reuse its indexes.
+/// A point in the history of a swarm. Positions are ordered by `generation` first, and then by `index`.
+/// `--force-new-cluster` starts a new generation, which may continue from an older log and so reuse Raft
+/// indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct LogPosition {
     #[prost(uint64, tag = "1")]

@@ -10,8 +10,8 @@ use crate::json::{Labels, is_empty};
 
 /// The driver of networks that connect the nodes.
 pub const OVERLAY: &str = "overlay";
-/// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer
-/// headers.
+/// Driver option: the MTU of the network between the nodes. A container's packet plus the tunnel's outer
+/// headers must fit in this MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 /// Driver option: the endpoint gets no default route, because the container already has one through a
 /// node-local network.

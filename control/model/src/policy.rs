@@ -37,8 +37,8 @@ pub struct WorkloadAssignment {
     pub is_container: bool,
 }
 
-/// The published ports of a service that has an allow list. Sent to nodes only if the swarm uses network
-/// policy.
+/// The published ports of a service that accepts only the clients on an allow list. Sent to nodes only if the
+/// swarm uses network policy.
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
 pub struct RestrictedPortsAssignment {

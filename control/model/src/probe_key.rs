@@ -16,8 +16,9 @@ pub struct ProbeKeyRotation {
     /// true, `secondary` is the old key, which is accepted until no node signs with it.
     #[prost(bool, tag = "2")]
     pub is_new_key_active: bool,
-    /// The Raft index at which the rotation's current step began. A node has taken the step once it has
-    /// applied its assignments up to this index.
+    /// The Raft index at which the rotation's current step began. In the first step, nodes learn the new key.
+    /// In the second, they sign with it. A node has taken the current step once it has applied its
+    /// assignments up to this index.
     #[prost(uint64, tag = "3")]
     pub since: u64,
 }

@@ -200,8 +200,8 @@ pub fn secret_or_config_key(kind: SecretOrConfigKind, id: &str) -> String {
     format!("{}/{id}", kind.as_str())
 }
 
-/// Compares only the kind and id, which is cheap. Assignments are compared on every change of the swarm, and
-/// the id identifies the data.
+/// Compares only the kind and id, not the data. The comparison must be cheap, because assignments are
+/// compared on every change of the swarm. Equal ids imply equal data.
 impl PartialEq for SecretOrConfigAssignment {
     fn eq(&self, other: &SecretOrConfigAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)

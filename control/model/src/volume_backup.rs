@@ -104,8 +104,8 @@ impl StringEnum for VolumeJobKind {
 pub enum VolumeJobPhase {
     /// The job is queued, or is working while the tasks keep running.
     Working = 0,
-    /// A restore has downloaded its data. The tasks now stop, and the node then swaps that data into the
-    /// volumes. Only the node can end this phase.
+    /// A restore job has downloaded the backup. The tasks now stop, and the node then replaces the volumes'
+    /// data with the downloaded data. Only the node can end this phase.
     Swapping = 1,
     Done = 2,
     Failed = 3,
@@ -248,8 +248,8 @@ pub struct VolumeJobAssignment {
     /// label.
     #[prost(int64, tag = "5")]
     pub max_pause: Nanos,
-    /// Whether a restore job may swap the data: all tasks that use the volumes have stopped, and no new task
-    /// is assigned to this node.
+    /// Whether a restore job may replace the volumes' data with the downloaded backup. True once all tasks
+    /// that use the volumes have stopped, and no new task is assigned to this node.
     #[prost(bool, tag = "6")]
     pub may_swap: bool,
 }

@@ -119,7 +119,7 @@ pub struct RecoveryPoint {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoveStatus {
     /// Whether the node is ready. The target is ready once it accepts connections. The source is ready once
-    /// the data left to copy is small enough to stop the tasks.
+    /// so little data is left to copy that the tasks can be stopped.
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     /// The target's TCP port; 0 if the target can only be reached through a manager.

@@ -11,8 +11,8 @@ use crate::NodeId;
 use crate::id::VolumeId;
 use crate::time::Timestamp;
 
-/// The record of one volume, independent of where its data is. Different volumes may share a name, but not on
-/// the same node.
+/// The managers' record of one volume. A volume keeps its record when its data moves to another node.
+/// Different volumes may share a name, but not on the same node.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeRecord {
@@ -33,27 +33,27 @@ pub struct VolumeRecord {
     /// The host name of that node. It is kept after the node is removed.
     #[prost(string, tag = "6")]
     pub hostname: String,
-    /// If the volume is lost: when its node went down, or else when the managers marked the volume
-    /// as lost.
+    /// Only set if the volume is lost. It is the time at which the volume's node went down. If the node was
+    /// not down, it is the time at which the managers marked the volume as lost.
     #[prost(int64, optional, tag = "7")]
     pub lost_at: Option<Timestamp>,
     /// The ids of the nodes that held the data earlier.
     #[prost(message, repeated, tag = "8")]
     pub previous_nodes: Vec<NodeId>,
-    /// The service slots that use the volume, as `SERVICE.SLOT`. Entries outlive their services, so a
-    /// redeployed stack finds its data.
+    /// The service slots that use the volume, as `SERVICE.SLOT`. An entry stays after its service is removed,
+    /// so that a redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
     pub users: Vec<String>,
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// If this generation replaces data that the managers considered lost, the generation of that data.
-    /// Otherwise 0. If the node turns out to have that data after all, it keeps using the data and ignores
-    /// `source`.
+    /// The generation of the data that the managers considered lost, if the current generation replaces such
+    /// data. Otherwise 0. If the node turns out to have the lost data after all, it keeps using that data and
+    /// ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
-    /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
-    /// another node.
+    /// Whether the node `node_id` has ever had the data of the current generation. While this is false, the
+    /// volume may be assigned to another node.
     #[prost(bool, tag = "12")]
     pub is_established: bool,
     /// The state that the node last reported for this generation.
@@ -75,12 +75,12 @@ pub struct VolumeRecord {
     /// data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
-    /// Whether the record may be outdated, because the swarm was restored from an old state. A node may then
-    /// have a newer generation of the data than the record says.
+    /// Whether this record may be outdated, because the swarm was restored from an old state. If so, a node
+    /// may have a newer generation of the data than the record says.
     #[prost(bool, tag = "19")]
     pub is_unverified: bool,
-    /// Whether the repository may have newer backups than `backup`, because the swarm was restored from an
-    /// older state.
+    /// Whether the repository may have backups that are newer than `backup`, because the swarm was restored
+    /// from an old state.
     #[prost(bool, tag = "20")]
     pub has_unrecorded_backups: bool,
 }
@@ -108,8 +108,8 @@ impl VolumeRecord {
     }
 }
 
-/// Where a volume's data comes from. It decides what a node does if the data on its disk lacks the expected
-/// marker.
+/// Where a volume's data comes from. The source decides what a node does if the data on its disk lacks the
+/// expected `VolumeMarker`, which identifies the volume and its generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeSource {
@@ -168,8 +168,8 @@ pub struct VolumeMarker {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// The [`BackupRef::number`] of the latest backup that was taken of this data. If the number is lower
-    /// than that of the recorded backup, the disk was rolled back to a time before that backup.
+    /// The [`BackupRef::number`] of the latest backup that was taken of this data. If `VolumeRecord::backup`
+    /// has a higher number, the disk was rolled back to a time before that backup.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
     /// Whether this generation was restored from a backup.
@@ -185,8 +185,8 @@ impl VolumeMarker {
     }
 }
 
-/// An additional copy of a volume's data. It differs from the recorded copy because it is on another node, or
-/// has an unexpected marker.
+/// A copy of a volume's data other than the one that its `VolumeRecord` describes. The copy is on another
+/// node, or has an unexpected `VolumeMarker`.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
 pub struct VolumeReplica {
@@ -239,8 +239,8 @@ pub struct VolumeAssignment {
     /// See [`VolumeRecord::users`]. Backups store this list.
     #[prost(string, repeated, tag = "6")]
     pub users: Vec<String>,
-    /// The [`VolumeState`] in the managers' record. The node keeps reporting the volume's actual state until
-    /// the two are equal.
+    /// The [`VolumeState`] in the managers' `VolumeRecord`. The node keeps reporting the volume's actual
+    /// state until this field matches it.
     #[prost(enumeration = "VolumeState", tag = "7")]
     pub state: i32,
 }

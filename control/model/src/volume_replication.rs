@@ -51,8 +51,8 @@ pub struct VolumeReplication {
     /// two.
     #[prost(int64, tag = "11")]
     pub actual_interval: Nanos,
-    /// The standby node's recovery points, oldest first. Lists only points at which the data had changed. The
-    /// standby node may have more points.
+    /// The times of the snapshots (recovery points) on the standby node, oldest first. Lists only snapshots
+    /// in which the data had changed. The standby node may have snapshots that are not listed.
     #[prost(int64, repeated, tag = "12")]
     pub recovery_points: Vec<Timestamp>,
 }
@@ -133,8 +133,8 @@ pub struct VolumeLease {
     /// among them.
     #[prost(message, repeated, tag = "3")]
     pub witnesses: Vec<NodeId>,
-    /// When the lease's current epoch began. The state machine (`apply`) sets this field and the following
-    /// ones.
+    /// When the lease's current epoch (version) began. The state machine (`apply`) sets this field and the
+    /// following ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
     /// Whether the node has confirmed that it will freeze the tasks when this epoch's lease expires.
@@ -147,7 +147,7 @@ pub struct VolumeLease {
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
     /// The latest time at which any witness in `votes` may have been in contact with the node that holds the
-    /// lease. The node's tasks may have run until about then.
+    /// lease. That node's tasks may have run until about this time.
     #[prost(int64, optional, tag = "8")]
     pub last_contact_at: Option<Timestamp>,
 }
@@ -231,8 +231,9 @@ pub struct ReportReplication {
     pub status: ReplicationStatus,
 }
 
-/// A report on one epoch of a lease. The lease's node sends it to *arm* the epoch: to confirm that it will
-/// freeze its tasks when the lease expires. A witness sends it to vote for a failover.
+/// A report on one epoch (version) of a lease. The node that holds the lease sends a report to confirm that
+/// it will freeze its tasks when the lease expires. This confirmation *arms* the epoch. A witness sends a
+/// report to vote for a failover.
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
 pub struct ReportLease {
@@ -247,7 +248,8 @@ pub struct ReportLease {
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
     /// Whether the lease is expiring although its node can reach the managers. Only the node that holds the
-    /// lease sets this flag. The managers then end the lease, and do not set [`VolumeLease::is_armed`].
+    /// lease sets this flag. Such a report does not set [`VolumeLease::is_armed`]. Instead, the managers
+    /// remove the lease, unless a failover has begun.
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }

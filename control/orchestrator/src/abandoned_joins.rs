@@ -9,8 +9,8 @@ use crate::state::ClusterState;
 /// A node that never opened a session is removed this long after it was marked down.
 pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * SECOND;
 
-/// Returns the ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait
-/// for their host (`unmigrated_nodes.rs`).
+/// Returns the ids of the nodes to remove because they joined but never opened a session within the timeout.
+/// Excludes the Raft `members`, and migrated nodes that still wait for their host (`unmigrated_nodes.rs`).
 ///
 /// The timeout counts from the time at which a leader marked the node down. That time is stored, so a new
 /// leader does not restart the timeout. The join time is not used, because it can come from any manager's

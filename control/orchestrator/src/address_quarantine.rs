@@ -20,8 +20,8 @@ pub const LOST_QUARANTINE_PERIOD: Nanos = 24 * 3600 * SECOND;
 pub struct Quarantine {
     /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// The node on which a container may still use the address. If this id is set, the address is never
-    /// reused before `until`.
+    /// The node on which a container may still use the address, or empty. If this field is set, the address
+    /// is not reused before `until`, not even as a last resort.
     pub reserved_on: NodeId,
 }
 

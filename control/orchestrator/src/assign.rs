@@ -32,7 +32,8 @@ use crate::{
 };
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
-/// once every reachable node has applied its assignments up to the Raft index `withdrawn_at`.
+/// once every reachable node knows of the withdrawal, that is, has applied the assignments up to the Raft
+/// index `withdrawn_at`.
 pub fn is_withdrawn(task: &Task) -> bool {
     task.withdrawn_at != 0 && !has_ended(task)
 }
@@ -235,8 +236,8 @@ fn with_keys(peer: &PeerAssignment, include_keys: bool) -> PeerAssignment {
 /// A node label that names the node's site. Nodes at the same site reach each other at their local addresses.
 const SITE_LABEL: &str = "skep.network.site";
 
-/// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that
-/// do not need them.
+/// Builds the assignment that describes `node` to other nodes, including its WireGuard keys. [`with_keys`]
+/// removes the keys for recipients that do not need them.
 fn peer_assignment(node: &Node) -> PeerAssignment {
     let description = node.description.as_ref();
     let underlay = if node.data_path_address.is_empty() {

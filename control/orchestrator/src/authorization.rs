@@ -97,8 +97,9 @@ pub fn roster(state: &ClusterState) -> Roster {
     }
 }
 
-/// Checks that a certificate belongs to a manager. A node that became a manager after `roster` was made is
-/// trusted until its certificate expires. `now` is in Unix seconds.
+/// Checks that a certificate belongs to a manager. `roster` lists the known managers. An unlisted manager is
+/// accepted only if its certificate was issued after the roster was made and has not expired. `now` is in
+/// Unix seconds.
 pub fn check_manager(roster: &Roster, claims: &CertClaims, now: i64) -> Result<(), Denied> {
     let subject = &claims.subject;
     let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
@@ -168,15 +169,16 @@ impl View<'_> {
     }
 
     /// Whether the certificate belongs to a host that `skep restore` has replaced. The old host must not come
-    /// back as the same node. Its certificate is recognizable, because a restore gives the node a new Raft id
-    /// in a new generation.
+    /// back as the same node. A restore raises both the node's Raft id and the swarm's generation, so the old
+    /// host's certificate has a lower value for both.
     fn is_from_replaced_host(&self, node: &Node, subject: &Subject) -> bool {
         let is_older = subject.since.generation < log_position(self.state).generation;
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Accepts a certificate in three cases: it is the node's latest known certificate, it was issued after
-    /// the last log entry that this manager has applied, or it has not expired.
+    /// Accepts a certificate in three cases: it has the node's current or previous key, it was issued after
+    /// the last log entry that this manager has applied, or it has not expired. In the last two cases, the
+    /// certificate is still refused if `skep restore` has replaced its host.
     fn check_certificate(&self, node: &Node, claims: &CertClaims) -> Result<(), Denied> {
         let is_latest = claims.key == node.key || claims.key == node.previous_key;
         if !is_latest && self.is_from_replaced_host(node, &claims.subject) {

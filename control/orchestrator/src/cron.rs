@@ -117,8 +117,8 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
         Some(ServiceMode::Replicated(mode)) => mode.replicas,
         None => None,
     };
-    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives
-    // the number of tasks per run.
+    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. The label
+    // `swarm.cronjob.replicas` gives the number of tasks per run.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE_LABEL));
     let count = labelled.map_or(replicas, |text| text.parse().ok());

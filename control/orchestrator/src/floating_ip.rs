@@ -45,8 +45,9 @@ pub fn format_ip(address: &FloatingIp) -> String {
     parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// Returns the floating IP that the service's label names. Returns `None` if the service uses the addresses
-/// that all other services share. Published ports conflict only if they are on the same address.
+/// Returns the floating IP that the service's label `skep.ingress.address` names. Returns `None` if the label
+/// is absent or invalid: the service is then published on the shared addresses. Mesh ports of two services
+/// conflict only if this function returns the same value for both.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
@@ -94,8 +95,8 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// The services that have this floating IP in their label. If there are any, no other service is
-    /// published on the address.
+    /// The services whose label `skep.ingress.address` names this floating IP. If there are any, no other
+    /// service is published on the address.
     pub fn dedicated_services(&self, address: &FloatingIp) -> &[&'a Service] {
         let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)

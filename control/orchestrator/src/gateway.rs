@@ -167,8 +167,8 @@ fn route_networks(state: &ClusterState, is_strict: bool) -> BTreeSet<&NetworkId>
         .collect()
 }
 
-/// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because
-/// the gateway's resolver sees those networks too.
+/// Builds the index of host names for `networks` and for all networks that gateway tasks are still connected
+/// to. The gateway's resolver sees the names on those networks too.
 fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a NetworkId>) -> HostIndex<'a> {
     let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
     networks.extend(

@@ -76,8 +76,8 @@ pub struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthIssue {
     pub finding: Finding,
-    /// The name of a service or certificate, or the id of a node. This value and the finding's id together
-    /// identify the issue.
+    /// The name of a service or certificate, or the id of a node. Together with the id of the issue's
+    /// `Finding`, this value identifies the issue.
     pub object: String,
     /// A number that changes whenever the swarm makes progress in fixing the issue.
     pub progress: u64,

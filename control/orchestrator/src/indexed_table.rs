@@ -20,7 +20,7 @@ pub enum By {
     /// The node id of a task or an attachment. A volume has this key for every node that has or had its data.
     Node,
     /// The node id of a task that is assigned and has not ended. Unlike `Node`, this key leaves out ended
-    /// tasks, which are the majority on a node.
+    /// tasks. Most of a node's tasks have ended.
     LiveOn,
     /// The id of a task's service. For a volume, each entry of its `users`.
     Service,

@@ -109,8 +109,8 @@ pub fn floating_ips(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     addresses.filter_map(|a| parse_ip(&a.spec.address))
 }
 
-/// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the
-/// node off from its peers.
+/// The addresses of all nodes, each with its node's id. No swarm network may contain such an address, or the
+/// node would be cut off from its peers.
 pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &NodeId)> {
     state
         .nodes

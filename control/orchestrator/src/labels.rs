@@ -166,8 +166,8 @@ pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Lists the objects that have ineffective labels. Each entry has a title, such as `service web`, and a
-/// warning.
+/// Lists the services, nodes, networks and the swarm itself if they have labels without effect. Each entry
+/// has a title, such as `service web`, and a warning.
 pub fn stored_warnings(state: &ClusterState) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut add = |kind: &str, name: &str, warnings: Vec<String>| {

@@ -36,8 +36,8 @@ fn is_usable(image: &LocalImage, node: &Node) -> bool {
         && constraint::has_architecture(node, &image.architecture)
 }
 
-/// The ids of the nodes that run the service now, and could run `spec` with `image`. Includes nodes that
-/// report a full disk, because an update stops the tasks on these nodes too.
+/// The ids of the nodes that currently run a task of the service, and could also run the new `spec` with
+/// `image`. Nodes that report a full disk are included, because an update stops their tasks too.
 pub fn running_nodes<'a>(
     state: &'a ClusterState,
     service_id: &ServiceId,
@@ -69,9 +69,9 @@ pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &Lo
     nodes.into_iter().map(|node| &node.id).collect()
 }
 
-/// The references of the images that a node may fetch and must keep. These are the images of its tasks and of
-/// tasks that are moving to it. If the node stores a spare copy of the image in a service's current or
-/// previous spec, that image is included too.
+/// The references of the images that a node may fetch and must keep. These are the images of the node's
+/// tasks, and of the tasks whose volumes are moving to the node. If the node stores a spare copy of the image
+/// in a service's current or previous spec, that image is included too.
 pub fn assigned(state: &ClusterState, node_id: &NodeId) -> BTreeSet<String> {
     let tasks = state.tasks.by(By::Node, node_id);
     let of_tasks = tasks.filter_map(|task| task.spec.container.local_image.as_deref());

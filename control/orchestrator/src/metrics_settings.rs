@@ -60,7 +60,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 pub fn parse_allowed(text: &str) -> Result<Vec<Address>, String> {
     let mut networks = allow_list::parse(text)?;
     if networks.is_empty() {
-        // An empty allow list means all clients. The default networks are `0.0.0.0/0` and `::/0`.
+        // An empty list allows all clients. The two `default()` values are `0.0.0.0/0` and `::/0`.
         networks = vec![Ipv4Net::default().into(), Ipv6Net::default().into()];
     }
     Ok(networks.into_iter().map(Address::from).collect())

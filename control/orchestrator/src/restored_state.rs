@@ -62,8 +62,8 @@ pub fn take_over(
     if let Some(since) = &mut cluster.next_level_since {
         *since = now;
     }
-    // A state that was migrated from Docker Swarm has never run on Skep, so skip the warning about the age of
-    // its data.
+    // This state comes from a migration from Docker Swarm and has never run on Skep. Clear `restored`, so
+    // that users get no warning about the age of the data.
     if node.imported_role.take().is_some() {
         cluster.restored = None;
     }

@@ -267,8 +267,8 @@ pub struct Iter<'a, K, V> {
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// Returns the next link without consuming it, and makes it the first of `links`. Returns `None` at the
-    /// end of the map.
+    /// Returns the next link without consuming it. Afterwards that link is `self.links[0]`. Returns `None` at
+    /// the end of the map.
     fn front(&mut self) -> Option<&'a Link<K, V>> {
         if self.links.is_empty() {
             self.links = self.stack.pop()?;

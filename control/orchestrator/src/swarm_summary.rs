@@ -80,8 +80,8 @@ impl<'a> ServiceTasks<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
-    /// The number of tasks that should run now. Leaves out the slots whose task has completed and is not
-    /// restarted.
+    /// The number of tasks that should run now. A slot does not count if its task has completed and the
+    /// restart policy does not restart it.
     pub fn expected_tasks(&self) -> u64 {
         let policy = self.service.spec.task.restart.as_ref();
         if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {

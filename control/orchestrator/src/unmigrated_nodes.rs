@@ -26,7 +26,8 @@ pub fn join_token(manager_token: &str, node_id: &NodeId) -> String {
 /// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or if a
 /// host is already taking over the node as a manager.
 ///
-/// A node awaits its host until the first session opens, so the host can retry a failed join.
+/// A node awaits its host until the host opens its first session with a manager. Until then, the host can
+/// retry a failed join.
 pub fn claimable_role(node: &Node) -> Option<Role> {
     let is_joining = !node.manager_address.is_empty();
     let role = Role::try_from(node.imported_role.filter(|_| !is_joining)?).ok()?;

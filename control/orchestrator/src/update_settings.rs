@@ -40,8 +40,8 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
     }
 }
 
-/// How long a new task may take to start running. If the service sets no deadline, the default applies. The
-/// start period of the service's health check extends that default.
+/// How long a new task may take to start running. Without the label `skep.update.deadline`, this is
+/// `DEFAULT_DEADLINE` plus the start period of the service's health check.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
     match labels::duration(&service.spec.labels, DEADLINE_LABEL) {

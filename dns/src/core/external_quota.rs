@@ -41,7 +41,7 @@ impl Quota {
     pub fn check_udp(&mut self, client: Source, now: Duration) -> Verdict {
         let bucket = self.datagrams.bucket(client, now);
         if !bucket.spend(1) {
-            // Alternate between a truncated reply and no reply.
+            // The client is over its quota. Alternate between a truncated reply and no reply.
             bucket.last_truncated = !bucket.last_truncated;
             return match bucket.last_truncated {
                 true => Verdict::Truncate,
@@ -99,8 +99,8 @@ impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
         bucket.tokens.saturating_add(refill).min(Self::CAPACITY)
     }
 
-    /// Evicts the clients whose token buckets have refilled completely. If that frees too few entries, so
-    /// many clients are active that their addresses are probably spoofed, and all clients are evicted.
+    /// Evicts the clients whose token buckets have refilled completely. If more than half of `MAX_CLIENTS`
+    /// remain, evicts all clients: with that many active clients, the source addresses are probably spoofed.
     fn evict(&mut self, now: Duration) {
         self.0
             .retain(|_, bucket| Self::tokens_at(bucket, now) < Self::CAPACITY);

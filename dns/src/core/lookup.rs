@@ -21,8 +21,8 @@ pub enum QueryKind {
     Aaaa,
     /// Every address, of either family.
     Any,
-    /// A query for mail servers. As in Swarm, a name in the table has no MX record, so mail for that name
-    /// goes to the container itself.
+    /// A query for mail servers. As in Swarm, a name in the table has no MX record, so senders deliver mail
+    /// directly to the name's address.
     Mx,
     /// A type that the table never holds, such as TXT or SOA. Such a query is forwarded even if the table has
     /// the name, because the name may also exist in public DNS.

@@ -205,8 +205,8 @@ impl Request {
         message.authorities.clone_from(&upstream.authorities);
         message.additionals.clone_from(&upstream.additionals);
         for record in &mut message.answers {
-            // The upstream query had a randomized case, so restore the client's spelling. The comparison
-            // ignores case.
+            // The name was sent upstream in a random mix of upper and lower case, so restore the client's
+            // spelling. `==` on names ignores case.
             if record.name == *self.query.name() {
                 record.name = self.query.name().clone();
             }

@@ -57,8 +57,8 @@ pub async fn serve(socket: UdpSocket, handler: Arc<QueryHandler>, origin: Origin
             warn!(error = %chain(&error), "receive a DNS query over UDP");
             tokio::time::sleep(ERROR_RETRY_DELAY).await;
         }
-        // `readable()` never yields while queries keep arriving. Without this call, each flooding container
-        // would occupy a thread.
+        // Yield to other tasks now and then, because `readable()` never yields while queries keep arriving.
+        // Otherwise each container that floods the server would occupy a thread.
         tokio::task::coop::consume_budget().await;
     }
     while let Some(done) = pending.join_next().await {

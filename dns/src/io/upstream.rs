@@ -31,8 +31,8 @@ const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::fr
 /// Timeout for a query to a [`ContainerResolver`]. That server may first have to wait for one of its
 /// upstreams to time out (4 s for Docker's resolver).
 const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for pending upstream queries. At a limit, a query that has already waited for the first of the
-/// [`ROUND_TIMEOUTS`] may be evicted, because it will probably never get a response.
+/// Limits for pending upstream queries. When a limit is reached, a query may be evicted if it has already
+/// waited longer than the first of the [`ROUND_TIMEOUTS`]. Such a query will probably never get a response.
 pub const PENDING_LIMITS: Limits = Limits {
     max_total: 512,
     max_per_client: 64,

@@ -68,7 +68,7 @@ pub const fn endpoint_mac(address_be: u32) -> [u8; 6] {
     mac_with_tail(address_be)
 }
 
-/// Builds an endpoint's MAC address from its last four bytes. These bytes are the endpoint's IPv4 address,
+/// Builds an endpoint's MAC address. `tail` becomes its last four bytes, and is the endpoint's IPv4 address,
 /// even for IPv6 traffic.
 #[inline(always)]
 pub const fn mac_with_tail(tail: u32) -> [u8; 6] {

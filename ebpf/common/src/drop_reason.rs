@@ -80,8 +80,9 @@ drop_reasons! {
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an unknown address";
     RouterClaim = 52, "IPv6 router advertisement or redirect from a container";
     NoWayOut = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
-    /// The packet is for a container's own address, but comes from outside its network. The node's stack
-    /// would deliver it, because it has a route to every local container.
+    /// The packet is for a container's own address, but comes from outside the container's network. If the
+    /// packet were not dropped, the node's stack would deliver it, because the node has a route to every
+    /// local container.
     OtherNetwork = 54, "to a container's own address from outside of its network";
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
 }

@@ -3,13 +3,13 @@
 //! `ebpf/loader/src/core/table_sizes.rs` decides how many flows fit.
 //!
 //! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact,
-//! has no collisions, and does not depend on the list of tasks. Replies find the flow too, because the task's
-//! endpoint contains the VIP of the task's service.
+//! has no collisions, and does not depend on the list of tasks. The same key can be built from a reply,
+//! because the task's entry in `ENDPOINTS` contains the VIP of the task's service.
 //!
 //! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry
-//! only that tuple. To build the key for a packet from the client, the program needs a task. It tries the
-//! task from the client's row in the load-balancing table, or the task from the flow's route
-//! (`flow_route.rs`).
+//! only that tuple. The key thus contains the task's address, which a packet from the client does not have.
+//! For such a packet, the program tries the task that the load-balancing table selects for the client, or the
+//! task that the flow's route names (`flow_route.rs`).
 //!
 //! A client may connect from one source port to several nodes at once, and all these connections may reach
 //! one task. The later flow then gets a substitute client port ([`crate::hash::snat_port`]). Lookups for
@@ -50,11 +50,11 @@ pub const RST: u8 = 4;
 pub const STRICT_SEQUENCE: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
 pub const UNVERIFIED_RST: u8 = 32;
-/// `forward` bit: the client's FIN had an unexpected sequence number. It counts once the task sends a FIN
-/// too.
+/// `forward` bit: the client's FIN had an unexpected sequence number. That FIN is accepted only when the task
+/// sends a FIN too.
 pub const UNVERIFIED_FIN: u8 = 64;
-/// `forward` bit: a UDP client has kept sending beyond the flow's first second. The flow then counts as
-/// active even if it has no responses, as with syslog.
+/// `forward` bit: a UDP client has kept sending beyond the flow's first second. Such a flow counts as active
+/// even if the task never responds, like a syslog server.
 pub const SUSTAINED: u8 = 128;
 
 /// `FlowValue::origin`: the client's packets arrived on an uplink of the entry node (`return_node`).
@@ -94,8 +94,8 @@ pub struct FlowValue {
     pub client_port_be: u16,
     pub pad: u16,
     /// A TCP sequence number. During the handshake, this is the number that the client must acknowledge.
-    /// Afterwards, it approximates the client's next sequence number. Once the task has sent a FIN, it is the
-    /// sequence number of that segment.
+    /// After the handshake, it approximates the client's next sequence number. Once the task has sent a FIN,
+    /// it is the sequence number of the segment with that FIN.
     pub sequence: u32,
 }
 

@@ -1,6 +1,7 @@
-//! Flow routes, which tell other nodes where an open flow is. A flow is *displaced* if its task is no longer
-//! first in the flow's row of the load-balancing table, usually because the service was scaled. The task's
-//! node announces each displaced flow to the nodes of that row, which store a route to the flow.
+//! Flow routes, which tell other nodes where an open flow is. A flow's hash selects a *row* of the
+//! load-balancing table, which ranks the service's tasks. The flow is *displaced* if its task is no longer
+//! first in that row, usually because the service was scaled. The task's node announces each displaced flow
+//! to the nodes in the row, and they store a route to the flow.
 
 use crate::{Address, PUBLISHED_V6, PublishedKey};
 

@@ -13,11 +13,11 @@ pub const TCP_SYN: u8 = 2;
 pub const TCP_RST: u8 = 4;
 pub const TCP_ACK: u8 = 16;
 
-/// `FlowValue::sequence` is updated each time the task has acknowledged this many more bytes, so that few
-/// packets write to the flow.
+/// `FlowValue::sequence` is updated only after the task has acknowledged this many more bytes, so that most
+/// packets need not write to the flow entry.
 const SEQUENCE_STEP: u32 = 1 << 16;
-/// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers `SEQUENCE_STEP` plus
-/// unacknowledged data.
+/// How far the sequence number of a client's FIN or reset may be ahead of `FlowValue::sequence`, in bytes.
+/// This allows for `SEQUENCE_STEP`, plus data that the task has not acknowledged yet.
 const MAX_AHEAD: u32 = 1 << 18;
 
 /// The fields of a TCP segment that affect the flow's state.
@@ -38,8 +38,8 @@ pub const fn is_control(tcp_flags: u8) -> bool {
 /// Updates the flow for a segment from the client. `is_trusted` means that the source cannot be spoofed.
 /// Returns whether the segment completes the handshake.
 ///
-/// After a FIN or reset with a wrong sequence number, only the exact number is accepted. An attacker
-/// therefore gets only one guess at the window.
+/// After a FIN or reset with a wrong sequence number, a further one is accepted only with the exact number,
+/// instead of any number in a window. An attacker therefore gets only one attempt to hit the window.
 #[inline(always)]
 pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) -> bool {
     if segment.flags & TCP_SYN != 0 {
@@ -82,8 +82,8 @@ const fn closes(segment: &Segment) -> u8 {
 /// Whether the task expects this sequence number from its client.
 #[inline(always)]
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
-    // After the task's FIN, `flow.sequence` holds that FIN's number, so there is nothing to compare with.
-    // Accepting any number is harmless, because the flow expires within minutes.
+    // After the task's FIN, `flow.sequence` holds the sequence number of that FIN, so the client's number
+    // cannot be checked. Accepting any number is harmless, because the flow expires within minutes.
     if flow.reverse & FIN != 0 {
         return true;
     }
@@ -122,13 +122,14 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // A bare ACK does not establish the flow. Data or a FIN does, because it shows that the task has accepted
-    // the client's handshake, for example through an earlier SYN cookie.
+    // A bare ACK from the task does not establish the flow. Data or a FIN does, because either shows that the
+    // task has accepted the client's handshake, for example through an earlier SYN cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
-    // If the client's FIN had an unexpected sequence number, accept it once the task closes too. Even a valid
-    // FIN can be far ahead of `flow.sequence` after a fast upload, and the client will not repeat it.
+    // If the client's FIN had an unexpected sequence number, accept that FIN once the task sends a FIN too.
+    // The client's FIN may have been valid: after a fast upload, its number can be far ahead of
+    // `flow.sequence`. The client will not send it again.
     let both_close = if flow.forward & UNVERIFIED_FIN != 0 {
         closes(segment)
     } else {
@@ -158,9 +159,9 @@ pub const fn is_closed(value: &FlowValue) -> bool {
     (value.forward & FIN != 0 && value.reverse & FIN != 0) || (value.forward | value.reverse) & RST != 0
 }
 
-/// The window around the task's FIN in which [`acknowledges_close`] accepts an acknowledgement, in bytes.
-/// `MAX_BEHIND` is how far the acknowledgement may lag. `MAX_LAST_SEGMENT` is the max length of the segment
-/// with the FIN.
+/// These two constants bound the acknowledgement numbers that [`acknowledges_close`] accepts, in bytes.
+/// `MAX_BEHIND` is how far a number may lag behind the task's FIN. `MAX_LAST_SEGMENT` is the max length of
+/// the segment that carries the FIN.
 const MAX_BEHIND: u32 = 1 << 24;
 const MAX_LAST_SEGMENT: u32 = 1 << 20;
 

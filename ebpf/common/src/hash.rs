@@ -31,8 +31,8 @@ pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16,
 pub fn client_hash(seed: u64, client: &Address) -> u64 {
     let w = &client.words_be;
     let high = ((u32::from_be(w[0]) as u64) << 32) | u32::from_be(w[1]) as u64;
-    // The upper half of a mapped IPv4 address is 0. NAT64 embeds an IPv4 client's address in 64:ff9b::/96
-    // (RFC 6052).
+    // Recognise IPv4 clients, whose whole address must be hashed. In an IPv4-mapped address, the upper half
+    // is 0. Behind NAT64, the client's IPv4 address is embedded in 64:ff9b::/96 (RFC 6052).
     let is_v4 = high == 0 || high == 0x0064_ff9b_0000_0000;
     let low = if is_v4 { u32::from_be(w[3]) as u64 } else { 0 };
     mix(mix(seed ^ high) ^ low)

@@ -29,9 +29,9 @@ pub struct DialedValue {
     pub next: u32,
 }
 
-/// The range of placeholder addresses. When the node's own processes dial a dedicated floating IP, a
-/// placeholder stands for that address. A placeholder is never routed outside the mesh. The range avoids the
-/// upper half of 169.254.0.0/16, which cloud services use.
+/// The range of placeholder addresses. When the node's own processes dial a dedicated floating IP, the
+/// destination is replaced by a placeholder from this range. A placeholder is never routed outside the
+/// routing mesh. The range avoids the upper half of 169.254.0.0/16, which cloud services use.
 pub const PLACEHOLDERS: [u8; 4] = [169, 254, 2, 0];
 pub const PLACEHOLDERS_PREFIX: u8 = 23;
 /// The number of placeholder addresses.

@@ -5,8 +5,8 @@
 pub const MESH_FORWARD: u8 = 1;
 /// `MeshHeader::kind`: a task's packet on its way to the client.
 pub const MESH_REPLY: u8 = 2;
-/// `MeshHeader::kind`: a client's packet that the sender could not deliver, on its way back to the entry
-/// node.
+/// `MeshHeader::kind`: a client's packet that is returned to the entry node, because another node could not
+/// deliver it to a task.
 pub const MESH_MISS: u8 = 3;
 
 /// `MeshHeader::flags`: a floating IP was dialed.
@@ -14,8 +14,8 @@ pub const MESH_INGRESS: u8 = 1;
 /// `MeshHeader::flags`: the dialed address is a dedicated floating IP, which serves only the ports that are
 /// published on it explicitly.
 pub const MESH_DEDICATED: u8 = 2;
-/// `MeshHeader::flags`: the tasks or the nodes' health changed recently. The flow may be on another node,
-/// even if there is no route to it yet.
+/// `MeshHeader::flags`: the port's tasks or the nodes' health changed recently. The packet's flow may
+/// therefore be on another node, even if the receiver has no route to the flow yet.
 pub const MESH_UNSETTLED: u8 = 4;
 
 /// The progress of the entry node's search for the node that has a flow. The cursor travels with the packet.
@@ -23,8 +23,8 @@ pub const MESH_UNSETTLED: u8 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Cursor {
-    /// The search goes back through the versions of the entry node's task list. This field holds the low 16
-    /// bits of the version that it has reached.
+    /// The search goes from newer to older versions of the entry node's task list. This field holds the low
+    /// 16 bits of the version that is being searched.
     pub version: u16,
     /// The phase of the search. It is below 16.
     pub phase: u8,

@@ -21,13 +21,14 @@ pub const POLICY_CONFINED: u32 = 4;
 /// `RESTRICTED_PORTS`, the same bit marks such a port.
 pub const POLICY_PROTECTED: u32 = 8;
 
-/// The mark of a packet that egress rules forbid unless it is a reply from a host-mode port. The node's
-/// firewall drops the packet unless conntrack confirms that it is a reply. The data plane cannot tell,
-/// because it never sees the requests to host-mode ports.
+/// The packet mark (`skb->mark`) for a packet that egress rules allow only if it is a reply from a host-mode
+/// port. The node's firewall drops the packet unless conntrack confirms that it is a reply. The data plane
+/// cannot check this itself, because it never sees the requests to host-mode ports.
 pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
-/// The mark of a packet from a [`Workload::CONFINED`] container to a node or a floating IP. If the
-/// destination port is published, the node's firewall translates the source to an address that no node has.
-/// Otherwise the connection would have the node's address, and would pass the gateway's allow lists.
+/// The packet mark (`skb->mark`) for a packet from a [`Workload::CONFINED`] container to a node or a floating
+/// IP. If the destination port is published, the node's firewall translates the source to an address that no
+/// node has. Otherwise the connection would come from the node's address, which the gateway's allow lists
+/// admit.
 pub const CONFINED_MARK: u32 = 0x736b_0063;
 
 /// The value of `WORKLOADS`: the service that owns an endpoint, and the rules that apply. The key is the same
@@ -90,8 +91,8 @@ pub struct RuleKey {
 impl RuleKey {
     /// A value of `peer` that matches all public addresses (see [`is_public`]), except the swarm's own.
     pub const INTERNET: u64 = 1;
-    /// A value of `peer` for the entry that lists the container ports that are published in host mode. See
-    /// [`REPLY_ONLY_MARK`].
+    /// A value of `peer` that marks a special entry. That entry lists the service's container ports that are
+    /// published in host mode. See [`REPLY_ONLY_MARK`].
     pub const HOST_PORTS: u64 = 2;
     /// A value of `peer` that matches the gateway's addresses in overlay networks.
     pub const GATEWAY: u64 = 3;

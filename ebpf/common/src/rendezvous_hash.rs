@@ -89,8 +89,9 @@ impl Ranking {
         if carried.score <= self.columns[COLUMNS - 1].score {
             return;
         }
-        // Insert the task in sorted order. Stop at a column that has a task of the same node, so that the row
-        // keeps only that node's better task.
+        // Insert the task so that the columns stay sorted by score. A row has at most one task per node. So
+        // stop at a column that already has a task on the same node: only the better of the two tasks is
+        // kept.
         for column in &mut self.columns {
             let previous = *column;
             if carried.score > previous.score {
@@ -140,9 +141,9 @@ impl Ranking {
     }
 }
 
-/// Like `columns.get(index)`, but accepted by the verifier of Linux 6.1. The compiler may bounds-check one
-/// copy of a narrow index and use another, and that verifier does not know that the copies are equal. The
-/// volatile read leaves only one copy.
+/// Like `columns.get(index)`, but accepted by the verifier of Linux 6.1. The compiler may keep two copies of
+/// a narrow index, check the bounds of one, and index with the other. That verifier does not know that the
+/// copies are equal, and rejects the access. The volatile read leaves only one copy.
 #[inline(always)]
 pub fn column_of<T>(columns: &[T; COLUMNS], index: usize) -> Option<&T> {
     // SAFETY: a reference is valid for reads.

@@ -25,8 +25,8 @@ pub const SENDER_BUCKETS: u32 = 1 << 14;
 /// The number of slots in `BULK`, the map that records when each VXLAN stream last had a large packet.
 /// Several streams may share a slot.
 pub const BULK_SLOTS: u32 = 4096;
-/// The EtherType of overlay path tests (IEEE 802, local experimental). The programs pass these packets to the
-/// stack, where the agent receives them.
+/// The EtherType of the packets that test the overlay's path to another node (IEEE 802, local experimental).
+/// The programs pass these packets to the stack, where the agent receives them.
 pub const ETHERTYPE_TEST: u16 = 0x88b5;
 /// The first payload bytes of a datagram that tests whether a node can send with another node's source
 /// address.
@@ -273,8 +273,9 @@ pub struct HolderValue {
     pub until_ns: u64,
 }
 
-/// How long an entry of `HOLDERS` is valid. The agent refreshes it every second. An older entry means that
-/// the agent is down and may have missed a failover, so replies use the flow's entry node instead.
+/// How long an entry of `HOLDERS` (a floating IP's active node) is valid, in seconds. The agent refreshes
+/// each entry every second. An expired entry means that the agent is down and may have missed a failover.
+/// Replies then leave through the flow's entry node instead of the active node.
 pub const HOLDER_TTL_S: u32 = 5;
 
 /// The `valid_lft` of a floating IP on its interface, in seconds. The kernel may keep the address for this
@@ -312,8 +313,8 @@ pub struct PublishedKey {
 #[repr(C)]
 pub struct PublishedValue {
     pub seed: u64,
-    /// The index of the port's first row in `ROWS`, or [`NO_ROWS`]. The table is swapped atomically, so a
-    /// packet sees either the old table or the new one.
+    /// The index of the port's first row in `ROWS`, or [`NO_ROWS`]. The port's table of rows is replaced
+    /// atomically, so a packet sees either the old table or the new one.
     pub rows_base: u32,
     pub rows_mask: u32,
     /// The index of the port's first task in `TASKS`.
@@ -369,8 +370,8 @@ pub mod published {
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
-    /// The loader sets this after [`BY_CLIENT`] was switched on or off. The switch changes the hash, so an
-    /// open connection may now hash to another row than when it began.
+    /// The loader sets this flag after [`BY_CLIENT`] was switched on or off. The switch changes the hash, so
+    /// an open connection may now hash to a different row than it did when it was opened.
     pub const AFFINITY_CHANGED: u32 = 8;
     /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall,
     /// which forwards them.
@@ -441,11 +442,12 @@ impl TaskValue {
 
 /// The capacity of `ROWS`, for all tables together (4 MiB). Tables are only an optimization: see [`NO_ROWS`].
 pub const MAX_ROWS: u32 = 1 << 19;
-/// The capacity of `TASKS` (10 MiB). A full ingress network (/16) in both address families needs half of it.
-/// The other half is needed because a new list is written beside the old one.
+/// The capacity of `TASKS` (10 MiB). The tasks of a full ingress network (/16) in both address families fill
+/// half of the map. The other half is needed because a new task list is written before the old one is
+/// released.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// The capacity of `PUBLISHED`. The managers accept 40,000 ports
-/// (`control/orchestrator/src/network/port_limit.rs`), and each has up to two entries.
+/// The capacity of `PUBLISHED`. The managers accept 40,000 published ports
+/// (`control/orchestrator/src/network/port_limit.rs`), and each port has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The max number of entries in `PUBLISHED` for ports with [`published::HOST`].
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;

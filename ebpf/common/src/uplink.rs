@@ -2,7 +2,7 @@
 
 /// Uplink flag: packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
 pub const UPLINK_RAW_IP: u16 = 1;
-/// The interface is a bridge. Its program handles only ARP.
+/// The interface is a bridge. Its program handles only ARP and IPv6 neighbour solicitations.
 pub const UPLINK_BRIDGE: u16 = 2;
 /// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address.
 pub const UPLINK_BRIDGE_PORT: u16 = 4;

@@ -209,7 +209,8 @@ impl Datapath {
         let local = local_addresses(tables, self.config.mesh_address);
         self.maps.egress_networks.add(&egress_networks)?;
         report.written += self.add(&desired)?;
-        // Prune the policy first, so that an error in a later step cannot leave a removed rule in force.
+        // Remove obsolete policy rules before the remaining steps, so that an error in one of those steps
+        // cannot leave such a rule in force.
         report.removed += self.prune_policy(&desired, &egress_networks)?;
         report.written += self.maps.local_addresses.add(&local)?;
         self.maps.set_metrics_port(tables.metrics_port)?;

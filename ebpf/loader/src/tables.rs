@@ -57,8 +57,8 @@ pub struct Tables {
     /// Maps the public address of each node behind NAT to the node's index. `nodes` may list that node's
     /// private address instead.
     pub node_aliases: BTreeMap<IpAddr, u32>,
-    /// Further addresses at which nodes can be reached. Network policy treats them like the addresses in
-    /// `nodes`, but packets from them are not trusted.
+    /// Further addresses at which nodes can be reached. Network policy treats these addresses like those in
+    /// `nodes`, but packets from these addresses are not trusted.
     pub node_addresses: BTreeSet<IpAddr>,
     pub uplinks: Vec<UplinkEntry>,
     /// The node's addresses other than loopback and those of its uplinks. Local sockets reach published ports
@@ -91,8 +91,8 @@ pub struct Policy {
     /// The owners of endpoints, by VNI and address. If any endpoint of a network has rules, all its endpoints
     /// must be listed.
     pub workloads: BTreeMap<(u32, IpAddr), Workload>,
-    /// The endpoints whose owner is unknown, because their service was removed. They keep their previous
-    /// entry.
+    /// The endpoints whose owner is unknown, because their service was removed. They keep their existing
+    /// entry in the map `WORKLOADS`.
     pub unknown: BTreeSet<(u32, IpAddr)>,
     pub rules: BTreeMap<RuleKey, PortSet>,
     /// The networks in egress rules, by the identity of the service.
@@ -154,7 +154,7 @@ pub struct NodeEntry {
     /// The path MTU for encrypted packets.
     pub encrypted_mtu: u32,
     /// The node's addresses inside the encrypted tunnel (see [`crate::TUNNEL_ADDRESSES`]). Packets are
-    /// accepted from all of them, and sent to the last.
+    /// accepted from any of these addresses, and are sent to the last address in the list.
     pub tunnel: Vec<Ipv4Addr>,
 }
 
@@ -239,8 +239,8 @@ pub struct ServiceEntry {
     pub backends: Vec<IpAddr>,
 }
 
-/// A port that is published on every node. A service may have thousands of ports. Its entries share one task
-/// list only if they are adjacent in [`Tables`].
+/// A port that is published on every node. A service may have thousands of ports. They share one task list
+/// only if their entries are adjacent in [`Tables`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
@@ -299,9 +299,9 @@ impl Protocol {
 /// What one [`crate::Datapath::sync`] changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncReport {
-    /// Map entries written because they were missing or different.
+    /// The number of map entries that were written because they were missing or different.
     pub written: usize,
-    /// Map entries removed.
+    /// The number of map entries that were removed.
     pub removed: usize,
     /// Whether the tasks or the affinity of a published port changed. If so, the hash of an open flow may now
     /// select another task.
@@ -343,7 +343,8 @@ impl fmt::Display for SocketProblem {
     }
 }
 
-/// Packets by verdict, summed over all programs. `received` = `passed` + `redirected` + `dropped`.
+/// The number of packets for each verdict, summed over all programs. `received` = `passed` + `redirected` +
+/// `dropped`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     pub received: u64,
@@ -376,6 +377,6 @@ pub struct FlowReport {
     pub limit: u32,
     pub half_open: u64,
     pub expired: u64,
-    /// Established flows that were evicted because the table was full.
+    /// The number of established flows that were evicted because the table was full.
     pub evicted: u64,
 }

@@ -16,7 +16,7 @@
 pub struct Handshakes {
     second: u32,
     unfinished: u32,
-    /// The last second in which the limit was exceeded.
+    /// The last second in which the number of unfinished handshakes exceeded the limit.
     flooded_s: u32,
 }
 
@@ -108,7 +108,7 @@ impl RecentSyns {
     /// Returns whether the fingerprint is present. If not, inserts it in place of the oldest one.
     #[inline(always)]
     pub fn check_and_insert(&mut self, fingerprint: u16) -> bool {
-        // 0 marks an empty slot.
+        // 0 marks an empty slot, so the fingerprint 0 is stored as 1.
         let fingerprint = if fingerprint == 0 { 1 } else { fingerprint as u64 };
         let [a, b, c, d] = self.0;
         if has(a, fingerprint) || has(b, fingerprint) || has(c, fingerprint) || has(d, fingerprint) {

@@ -2,7 +2,7 @@
 //! At higher rates, only a sample is reported, and each reported packet represents many. Rare packets, such
 //! as drops and the first packets of connections, have a separate budget.
 
-/// The number of packets at the start of each sampling window that are all reported.
+/// The size of a *burst*: this many packets at the start of each sampling window are all reported.
 const BURST: u32 = 64;
 /// After the initial burst, one in this many packets is reported. The number is odd so that both directions
 /// are sampled when requests and responses alternate.
@@ -20,16 +20,16 @@ pub struct Sampler {
 #[repr(C)]
 struct Count {
     window: u32,
-    /// The packets reported in this window's burst.
+    /// The number of packets reported at the start of this sampling window. It is at most `BURST`.
     reported: u32,
-    /// The packets skipped since the last sample.
+    /// The number of packets skipped since the last sample.
     skipped: u32,
 }
 
 impl Sampler {
-    /// Returns how many packets the current packet represents, or 0 to skip it. User space advances
-    /// `window` each time it reads the samples. The programs therefore need no clock, and the buffer always
-    /// has space for the next burst.
+    /// Returns how many packets the current packet represents, or 0 to skip it. User space advances `window`
+    /// each time it reads the samples, and the first `BURST` packets of each window are all reported. The
+    /// programs therefore need no clock, and the sample buffer always has space for those packets.
     #[inline(always)]
     pub fn weight(&mut self, window: u32, is_rare: bool) -> u32 {
         let count = if is_rare { &mut self.rare } else { &mut self.common };

@@ -49,8 +49,9 @@ pub const FORM_UNFRAGMENTED: u8 = 0;
 pub const FORM_FIRST_FRAGMENT: u8 = 1;
 /// `Headers::form`: later fragment; `tuple` has no ports.
 pub const FORM_LATER_FRAGMENT: u8 = 2;
-/// `Headers::form`: an ICMP error about a flow. `protocol` is that of the quoted packet. `tuple` is the
-/// quoted packet's tuple with source and destination swapped, so it points the same way as the error.
+/// `Headers::form`: an ICMP error about a flow. `protocol` is the protocol of the packet that the error
+/// quotes. `tuple` is that packet's tuple with source and destination swapped, so the tuple has the same
+/// direction as the error itself.
 pub const FORM_ERROR: u8 = 3;
 /// `Headers::form`: a later fragment that would overwrite the transport header in the first fragment (RFC
 /// 1858).

@@ -32,7 +32,8 @@ pub fn destination<N: Node>(node: &mut N, protocol: u16, address: &Address, port
     if !node.is_published(protocol, placeholder, port_be) {
         return None;
     }
-    // An existing listener, such as a resolver on loopback, keeps its port.
+    // Do not redirect the connection if a local process, such as a resolver on loopback, already listens on
+    // this address and port.
     if node.has_listener(protocol, address, port_be) {
         return None;
     }
@@ -82,8 +83,9 @@ fn has_zero_prefix(address: &Address) -> bool {
     address.words_be[0] == 0 && address.words_be[1] == 0 && address.words_be[2] == 0
 }
 
-/// Records the address that a socket dialed before it was redirected to `placeholder_be`. Replies show only
-/// the placeholder and the port, so just the latest address is kept for each such pair.
+/// Records the address that a socket dialed before it was redirected to `placeholder_be`. A reply can be
+/// matched only by its placeholder and port, so only the latest dialed address is kept for each pair of
+/// placeholder and port.
 #[inline(always)]
 pub fn record_destination(value: &mut DialedValue, address: &Address, placeholder_be: u32, port_be: u16) {
     let new = Dialed {

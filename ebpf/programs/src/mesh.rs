@@ -19,8 +19,9 @@ use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
 
 /// The max number of hops that a packet may take after leaving its entry node. The first hop leads to the
-/// row's first node. If that node has a newer task list, a second hop leads to the first node of its own row.
-/// The last hop follows a flow route.
+/// first node in the flow's row (its ranked list of tasks). If that node has a newer task list and so
+/// computes a different row, a second hop leads to the first node in that row. The last hop follows a flow
+/// route.
 pub const MAX_HOPS: u8 = 3;
 /// How many times the entry node may look for one packet's flow among its own tasks: once in each of the
 /// search phases `FIRST`, `ENTRY`, `OPEN` and `DELEGATE`.
@@ -59,12 +60,12 @@ pub fn enter<N: Node>(node: &mut N) {
         node.state().action = if is_avoided { Action::Miss } else { Action::Forward };
         return;
     }
-    // All nodes of the row are gone. The search may still find the flow.
+    // All nodes in the flow's row are dead. A search of the other nodes may still find the flow.
     node.state().action = Action::Miss;
 }
 
-/// Advances the state until the packet leaves this node. The state comes from [`enter`] or from the packet's
-/// header.
+/// Decides what this node does with the packet, and sets the action. The initial state comes from [`enter`],
+/// or from the mesh header if another node has sent the packet.
 #[inline(always)]
 pub fn decide<N: Node>(node: &mut N) {
     for _ in 0..MAX_LOCAL_VISITS {
@@ -123,9 +124,9 @@ fn find_displaced<N: Node>(node: &mut N) -> Action {
 
 /// Handles a flow that is not on this node, and for which this node has no route.
 ///
-/// A flow opens only on the node that the entry node chose, except in the phase `DELEGATE`. So the entry
-/// node's search covers every node on which the flow may be, even while the nodes have different versions of
-/// the task list.
+/// A new flow is opened only on the node that the entry node chose, except in the search phase `DELEGATE`.
+/// The entry node's search therefore covers every node on which the flow may be, even while the nodes have
+/// different versions of the task list.
 #[inline(always)]
 fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let phase = node.state().cursor.phase;
@@ -134,17 +135,19 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // Refuse without a search only if this is not the entry node. The entry node has then reported that
-        // nothing changed recently. It alone knows whether it has been diverting new flows from a node that
-        // was down.
+        // A node other than the entry node can refuse the packet without a search. The entry node would have
+        // set `unsettled` if its task list had changed recently, or if it had seen this node down and sent
+        // new flows elsewhere. The entry node does not check its own health in this way, so it always
+        // searches.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };
     if is_new && node.can_open() {
         return Action::Open;
     }
-    // The entry node's task list may be out of date, so redirect the packet to the first node of the row as
-    // this node computes it. The phase `DELEGATE` opens flows there, so later packets must look there too.
+    // The entry node's task list may be out of date, so redirect the packet to the node that is first in the
+    // row according to this node's list. The phase `DELEGATE` opens new flows on that node, so the later
+    // packets of those flows must be sent there too.
     let tries_own_row = phase == phase::DELEGATE || (is_first && !is_new);
     if tries_own_row && node.state().hop == 1 && !is_expected(node) && redirect_to_first(node) {
         return Action::Forward;
@@ -158,7 +161,7 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     }
 }
 
-/// Whether this node and the entry node agree on this node's column in the row.
+/// Whether this node has the same position (column) in the flow's row as the entry node computed for it.
 #[inline(always)]
 fn is_expected<N: Node>(node: &mut N) -> bool {
     let column = usize::from(node.state().cursor.column);

@@ -60,9 +60,9 @@ fn checksum_field<A: Ip>(headers: &Headers<A>) -> Option<usize> {
     }
 }
 
-/// Translates an ICMP error. The quoted packet has the opposite direction, so its source is the flow's
-/// destination. Its transport checksum is not updated, because it may be truncated and receivers do not check
-/// it.
+/// Translates an ICMP error. The packet that the error quotes travelled in the opposite direction, so the
+/// quoted source is the flow's destination. The quoted transport checksum is not updated, because the quoted
+/// packet may be truncated and receivers do not verify its checksum.
 #[inline(always)]
 fn translate_error<A: Ip, P: Packet>(
     packet: &mut P,
@@ -71,7 +71,8 @@ fn translate_error<A: Ip, P: Packet>(
 ) -> Result<(), AccessError> {
     let from = &headers.tuple;
     let icmp_checksum = headers.l4 as usize + 2;
-    // Keep the source address if a router sent the error.
+    // Translate the error's source address only if it is the flow's source. If a router sent the error, the
+    // router's address stays.
     if headers.source_be == from.source_be && from.source_be != to.source_be {
         if A::ICMP_COVERS_ADDRESSES {
             A::replace_sum(packet, icmp_checksum, &from.source_be, &to.source_be, false)?;

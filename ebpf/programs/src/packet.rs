@@ -40,8 +40,9 @@ pub trait Packet {
         to: &Address,
         udp: bool,
     ) -> Result<(), AccessError>;
-    /// Writes an address into the IPv6 header. Also updates `skb->csum`, because IPv6 has no header checksum
-    /// that offsets the change.
+    /// Writes an address into the IPv6 header. Also updates `skb->csum`, the kernel's sum over the packet.
+    /// IPv4 does not need that update, because the change to its header checksum cancels out the change to
+    /// the address.
     fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError>;
     /// Updates an ICMPv6 checksum after an address in the message's payload has changed.
     fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), AccessError>;

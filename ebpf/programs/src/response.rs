@@ -27,8 +27,8 @@ pub struct Reset {
     /// The TCP header. Its checksum field holds only the sum of the pseudo header, as checksum offload
     /// expects.
     pub tcp: [u8; 20],
-    /// The correction that completes the checksum if it is not offloaded. It is added to the complement of
-    /// the checksum field.
+    /// The value that completes the TCP checksum if the checksum is not offloaded. The kernel adds this value
+    /// to the complement of the checksum field.
     pub remainder: u32,
 }
 
@@ -58,9 +58,10 @@ pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Rese
         20,
     )));
     [tcp[16], tcp[17]] = (half as u16).to_be_bytes();
-    // Without offload, the kernel sets the checksum field to `!(!field + remainder)`. The field holds `half`,
-    // and the result must be `!(half + header)`. In ones' complement `!half` is `-half`, so the remainder
-    // must contain `half` twice.
+    // `half` is the sum of the pseudo header, and `header` is the sum of the TCP header. Without offload, the
+    // kernel sets the checksum field to `!(!field + remainder)`. The field holds `half`, and the result must
+    // be `!(half + header)`. In ones' complement, `!half` is `-half`, so the remainder must contain `half`
+    // twice.
     Reset {
         tcp,
         remainder: half + half + header,

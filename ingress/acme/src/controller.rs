@@ -214,7 +214,8 @@ impl Controller {
         if let Step::Remove { kind, id, reason } = step {
             return Ok(self.store.remove(&context.state, kind, id, reason).await?);
         }
-        // All other steps are skipped while ordering is off, and during the server's backoff.
+        // Every step except `Remove` needs the ACME server. Skip the step while ordering certificates is
+        // turned off, and while backing off after an error of the server.
         let server = match &context.server {
             Some(server) if Instant::now() >= self.backoff_until => server,
             _ => return Ok(()),

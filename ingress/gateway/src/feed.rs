@@ -111,8 +111,8 @@ pub struct Challenge {
     pub domain: String,
     /// The token in the path `/.well-known/acme-challenge/TOKEN`.
     pub token: String,
-    /// The key authorization. It is the response to http-01, and the certificate for tls-alpn-01 carries its
-    /// SHA-256.
+    /// The ACME key authorization. For http-01, the gateway sends it as the response. For tls-alpn-01, the
+    /// gateway puts its SHA-256 hash into the challenge certificate.
     pub authorization: String,
 }
 

@@ -94,8 +94,8 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     let server = host(&webhook.url).map_err(|error| anyhow!("the address is wrong: {error}"))?;
     let before = webhook_secret_ids().await?;
     let data = serde_json::to_vec(webhook)?;
-    // Use a new secret each time. The secret also records the sent alerts, and that record must not carry
-    // over to the new URL.
+    // Create a new secret each time. A label on the old secret lists the alerts that were already sent, and
+    // that list must not carry over to the new URL.
     let nonce: [u8; 8] = rand::random();
     let name = object_name("alert", &server, &nonce);
     labeled_secrets::create(&name, &json!({WEBHOOK_LABEL: server}), &data).await?;

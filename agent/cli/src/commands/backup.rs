@@ -52,8 +52,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if let (Some(file), None) = (&options.file, options.keep) {
         check_file_name(file)?;
     }
-    // With `--keep`, do not create a key. Nobody reads the output of a nightly backup, so the new key would
-    // go unseen and the backups would be useless.
+    // With `--keep`, do not create a backup key. That option is for nightly backups, whose output nobody
+    // reads. Nobody would see the new key, so nobody could decrypt the backups.
     let create = options.keep.is_none();
     let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
     let Some(destination) = options.file else {
@@ -149,8 +149,8 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes the oldest backups. Keeps `newest` even if the clock was set back, and ignores files that are not
-/// named like backups.
+/// Removes the oldest backups in `dir`, so that `count` remain. `newest` always remains, even if the clock
+/// was set back. Ignores files that are not named like backups.
 fn prune(dir: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
     let listing = || format!("list {}", dir.display());
     let mut older = Vec::new();

@@ -48,8 +48,8 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
     file.map(|_| ())
 }
 
-/// The settings that a restart will change. Options and environment variables override the file, so they stay
-/// the same.
+/// Returns the settings that a restart of the agent will change. A setting from a command-line option or an
+/// environment variable does not change, because it overrides the configuration file.
 fn changes(current: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
     let is_fixed = |setting: &Setting| matches!(setting.from, Source::Option(_) | Source::Environment(_));
     let stays = |next: &Setting| {

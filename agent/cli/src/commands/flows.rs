@@ -196,7 +196,8 @@ fn verdict_text(flow: &Flow) -> String {
         Verdict::Dropped => {
             let mut reasons = DropReason::ALL.iter();
             let matched = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
-            // A node with a newer version may report unknown reasons.
+            // A node with a newer Skep may report a drop reason that this program does not know. Print such a
+            // reason as it is.
             format!(
                 "dropped: {}",
                 matched.map_or(flow.dropped.as_str(), |reason| reason.text())

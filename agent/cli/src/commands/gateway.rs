@@ -45,8 +45,8 @@ const HTTPS_PORT: u16 = 8443;
 const DRAIN_TIMEOUT: &str = "10m";
 /// The gateway's user and group, which nothing else uses.
 const USER: &str = "65532:65532";
-/// How long `skep gateway on` waits for each further gateway task to run. The timeout starts again with each
-/// one, because an update replaces one gateway at a time.
+/// How long `skep gateway on` waits for the next gateway task to run. The timeout restarts whenever another
+/// task runs, because an update replaces one gateway at a time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -15,7 +15,8 @@ const SHELLS: [(Shell, &str); 3] = [
     (Shell::Zsh, "zsh/vendor-completions/_skep"),
 ];
 
-/// Writes the man pages and completions below `share`, which replaces `/usr/share`.
+/// Writes the man pages and shell completions into the directory `share`, which has the layout of
+/// `/usr/share`.
 ///
 /// # Errors
 /// Fails if a file cannot be written.

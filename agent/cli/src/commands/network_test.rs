@@ -135,7 +135,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         let address: IpAddr = node.status.addr.parse().ok()?;
         Some((name(node), SocketAddr::new(address, port)))
     });
-    // Give the containers the published port of two nodes as targets. At least one of the two is then not the
+    // Let each container connect to the published port on two nodes. With two nodes, at least one is not the
     // container's own node.
     let targets = entries
         .clone()
@@ -227,9 +227,9 @@ async fn check_published_port(
     }
 }
 
-/// Calls `probe` twice for each of `count` nodes, in batches of concurrent calls. This function runs for all
-/// nodes at the same time, so a batch has at most [`MAX_CONNECTIONS`] / `count` calls. Stops after a batch
-/// with a failure, because each failure takes seconds.
+/// Calls `probe` `2 * count` times, in batches of concurrent calls. `count` is the number of nodes. The
+/// caller runs this function for all nodes at once, so each batch is limited to [`MAX_CONNECTIONS`] / `count`
+/// calls. Stops after a batch with a failure, because each failure takes seconds.
 async fn probe_in_batches<F: Future<Output = Result<SourceAddress, String>>>(
     count: usize,
     probe: impl Fn() -> F,

@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 /// The max number of connections that are being opened at the same time. The leader's queue for each node
 /// holds 16 messages, and each connection attempt takes up one.
 const MAX_CONCURRENT_CONNECTS: usize = 6;
-/// The limits on open connections per local port. Each connection uses two file descriptors, and the usual
-/// limit for a process is 1024. A client's new connections never evict its old ones, which may belong to a
-/// database pool.
+/// The limits on open connections per local port. Each connection uses two file descriptors, and a process
+/// can usually open only 1024. A client's new connections never evict its old ones, because the old ones may
+/// belong to a database's connection pool.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 480,
     max_per_client: 400,

@@ -54,8 +54,8 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
         return error;
     }
     let problem = async {
-        // An error of `conflict_warning` is ignored. That function lists Docker Swarm's services, which
-        // always fails on a worker.
+        // Ignore an error from `conflict_warning`. That function lists Docker Swarm's services, so it always
+        // fails on a worker.
         let conflict = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
         anyhow::Ok(
             conflict
@@ -78,7 +78,7 @@ fn format_summary(status: &Status, limit: usize) -> String {
     let mut lines = vec![headline(status, findings.first())];
     lines.extend(findings.first().and_then(fix_line));
     let used: usize = lines.iter().chain(&facts).map(|line| wrapped_rows(line)).sum();
-    // Reserve an empty line, and the line that counts the omitted findings.
+    // Reserve two lines: an empty one, and one for "and N more".
     let mut left = limit.saturating_sub(used + 2);
     let mut others = findings.iter().skip(1);
     while let Some(finding) = others.next() {

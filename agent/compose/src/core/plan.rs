@@ -42,8 +42,8 @@ impl Step {
         reasons.splice(..0, diff::describe(&existing.spec, spec));
         let counts = &existing.service_status;
         let is_idle = reasons.is_empty() && !spec.labels.contains_key(SCHEDULE_LABEL);
-        // Rerun an unchanged job, unless it is still running from an interrupted deployment. A rerun would
-        // kill the job, possibly halfway through a database migration.
+        // Rerun an unchanged job, unless it is still running from an interrupted deployment. In that case, a
+        // rerun would kill the job, possibly halfway through a database migration.
         if is_idle && is_job(spec) && counts.running_tasks == 0 {
             reasons.push("the job runs again".to_string());
         } else if is_idle && !is_job(spec) && may_give_up(spec) && counts.running_tasks < counts.desired_tasks
@@ -64,8 +64,8 @@ impl Step {
         Self { service, action }
     }
 
-    /// Whether the step must wait for the job's current run to end. Any update would kill that run and start
-    /// a new one.
+    /// Whether this step updates a job that is still running. The step must then wait for the job to end,
+    /// because any update would kill the job's current run and start a new one.
     pub fn must_wait(&self, tasks: &[&Task]) -> bool {
         let spec = &self.service.spec;
         matches!(self.action, Action::Update { .. })

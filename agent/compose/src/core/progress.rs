@@ -305,8 +305,9 @@ impl Counts {
     }
 }
 
-/// Whether the task runs or is about to. A task that waits for a restart or fits no node does not count. A
-/// deployment waits for a job's active tasks, so such a task would keep it from ever replacing a broken job.
+/// Whether the task runs or is about to run. A task that waits for a restart or fits no node does not count.
+/// If it did, a broken job could never be replaced, because a deployment waits for the job's active tasks to
+/// end.
 pub fn is_active(task: &Task) -> bool {
     let is_unschedulable = task.status.state == "pending" && !task.status.err.is_empty();
     should_run(task) && !has_ended(task) && task.desired_state != "ready" && !is_unschedulable

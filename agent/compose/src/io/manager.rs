@@ -60,7 +60,8 @@ pub async fn read_swarm(project: &Project) -> anyhow::Result<Swarm> {
         .volumes
         .values()
         .any(|volume| !swarm.is_mounted(&volume.name));
-    // This request is slow, because the nodes measure their volumes.
+    // List the volumes only if necessary. The request is slow, because each node measures the size of its
+    // volumes.
     if has_new_volume && !swarm.volumes.unreachable.is_empty() {
         say_error!("Listing the volumes of all nodes");
         let list: VolumeList = get("/skep/volumes").await?;

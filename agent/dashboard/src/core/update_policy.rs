@@ -105,7 +105,7 @@ pub fn apply_update(
 /// Returns the spec's image without its tag and digest, and without Docker Hub's default prefixes.
 fn repository(spec: &Value) -> Option<&str> {
     let image = spec.pointer(IMAGE)?.as_str()?;
-    // An image id does not name a repository.
+    // Return an image id unchanged, because it contains no repository name.
     if image.starts_with("sha256:") {
         return Some(image);
     }
@@ -114,7 +114,8 @@ fn repository(spec: &Value) -> Option<&str> {
         Some((name, tag)) if !tag.contains('/') => name,
         _ => name,
     };
-    // `docker.io/example.com/x` is on Docker Hub, and `example.com/x` is not.
+    // Keep the prefix `docker.io/` if the rest looks like a registry's address. `docker.io/example.com/x` is
+    // on Docker Hub, but `example.com/x` is on another registry.
     let is_registry = |first: &str| {
         first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase)
     };

@@ -71,7 +71,7 @@ pub fn files(
     let functions = TemplateFunctions { spec, desired };
     let mut files = Vec::new();
     for (kind, reference) in references(spec) {
-        // The managers refuse references without a file.
+        // Every reference has a file, because the managers refuse references without one.
         let Some(file) = &reference.file else { continue };
         let kind_name = kind.as_str();
         let id = reference.id.clone();

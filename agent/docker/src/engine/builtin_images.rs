@@ -40,8 +40,8 @@ impl Engine {
         with_timeout("create", name, WRITE_TIMEOUT, created).await
     }
 
-    /// Removes the images, except those that a container uses or is about to use. Returns whether all are
-    /// gone.
+    /// Removes Skep's built-in images, except those that a container uses or is about to use. Returns whether
+    /// all built-in images are gone.
     pub async fn remove_builtin_images(&self, is_needed: impl Fn(&str) -> bool) -> Result<bool, EngineError> {
         let mut are_gone = true;
         for name in BUILTIN_IMAGES {

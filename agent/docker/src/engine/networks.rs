@@ -182,8 +182,8 @@ impl Engine {
         Ok(self.create_network(local_network_request(network)).await?)
     }
 
-    /// Finds or creates this node's instance of a node-local network, which uses another driver. Returns its
-    /// Engine id.
+    /// Finds or creates this node's instance of a node-local network, which is a swarm network that does not
+    /// use Skep's driver. Returns the instance's id in the Engine.
     ///
     /// # Errors
     /// The node has another network of that name, or the Engine refuses.

@@ -169,8 +169,9 @@ fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<
     Ok((!settings.is_empty()).then(|| render(&settings)))
 }
 
-/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that
-/// lets [`restore`] undo them. Returns `None` if no change is needed.
+/// Returns the content of `daemon.json` that makes dockerd take its socket from systemd. Also returns a
+/// comment for the systemd drop-in, from which [`restore`] can undo the change. Returns `None` if no change
+/// is needed.
 ///
 /// # Errors
 /// Fails if the file cannot be read, or is not a JSON object.

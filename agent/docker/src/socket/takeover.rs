@@ -55,7 +55,8 @@ pub async fn take() -> anyhow::Result<()> {
     say!(
         "moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers keep running"
     );
-    // An interrupted earlier attempt may have left Docker stopped.
+    // After an interrupted attempt (`is_taken`), treat Docker as running even if it is stopped. That attempt
+    // may have stopped it.
     let was_running = is_taken() || is_running_or_starting("docker.service").await?;
     if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
         return match roll_back(was_off, was_running).await {
@@ -153,8 +154,9 @@ fn has_unit(unit: &str) -> bool {
     dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
-/// Fails if the Engine is in Swarm mode. A stopped Engine is checked too, through its swarm state file: the
-/// takeover turns live-restore on, and an Engine in Swarm mode cannot start with that option.
+/// Fails if the Engine is in Swarm mode. If the Engine is stopped, looks for its swarm state file instead. A
+/// stopped Engine matters too, because the takeover turns live-restore on, and an Engine in Swarm mode cannot
+/// start with that option.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -295,7 +297,8 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     if engine.info().await?.live_restore == is_on {
         return Ok(());
     }
-    // Send SIGHUP as the unit's reload does. systemd accepts no reload job while the host shuts down.
+    // Send SIGHUP directly, which is what `systemctl reload docker` does. That command would fail while the
+    // host shuts down, because systemd then accepts no reload job.
     let pid: i32 = property("docker.service", "MainPID")
         .await?
         .parse()
@@ -353,7 +356,8 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
 /// Undoes a failed [`take`]. `was_off` is true if live-restore was off before.
 async fn roll_back(was_off: bool, was_running: bool) -> anyhow::Result<()> {
     // `restore_engine_socket` switches live-restore off only if the systemd drop-in has
-    // `LIVE_RESTORE_MARKER`. That marker is missing if `take` failed to write the drop-in.
+    // `LIVE_RESTORE_MARKER`. If `take` failed to write the drop-in, the marker is missing, so switch the
+    // option off here.
     let is_unrecorded = was_off && !has_live_restore_marker(DROP_IN);
     restore_engine_socket(was_running).await?;
     if is_unrecorded {
@@ -437,7 +441,7 @@ async fn is_running_or_starting(unit: &str) -> anyhow::Result<bool> {
 /// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has
 /// already moved, so an error is only printed.
 async fn print_containers_with_stale_socket() {
-    // A request would start a stopped Docker through socket activation.
+    // Do not query a stopped Docker, because the request would start it through socket activation.
     if !matches!(is_active("docker.service").await, Ok(true)) {
         return;
     }

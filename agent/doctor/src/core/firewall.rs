@@ -137,8 +137,8 @@ fn zone(table: &Table) -> &str {
 /// Returns the table and rule that drop a container's packet. Skips the tables to which the agent will add
 /// its own accept rules.
 ///
-/// The iptables table is skipped, with one exception. Accept rules for forwarded packets need the chain
-/// `DOCKER-USER`, so the table counts for such packets if dockerd runs without that chain.
+/// The iptables table is skipped, unless the packet is forwarded and dockerd runs without the chain
+/// `DOCKER-USER`. The agent needs that chain for its rules that accept forwarded packets.
 ///
 /// firewalld's table is skipped until the node joins a swarm. After that, the agent should have added its
 /// rules.

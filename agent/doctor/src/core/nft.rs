@@ -117,7 +117,7 @@ fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         let all = values.iter().map(|value| match_value(left, value, packet));
         return all.max().unwrap_or(RuleMatch::No);
     }
-    // An element with a comment wraps its value.
+    // nft prints a set element that has a comment as `{"elem": {"val": ...}}`. Unwrap the value.
     let right = right["elem"].get("val").unwrap_or(right);
     // The result is unknown for a named set (`@name`), which this parser does not look up. It is also unknown
     // for the catch-all element (`*`), which matches only if no other element does.
@@ -138,7 +138,7 @@ fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         (Some("l4proto"), _, _) => RuleMatch::from_bool(right == packet.protocol),
         (Some("nfproto"), _, _) => RuleMatch::from_bool(right == "ipv4"),
         (_, Some("state"), _) => RuleMatch::from_bool(right == "new"),
-        // The packet has not been NATed.
+        // `ct status` never matches, because the simulated packet has not been NATed.
         (_, Some("status"), _) => RuleMatch::No,
         (_, _, Some("dport")) => match_port(right, packet.port),
         _ => RuleMatch::Maybe,

@@ -11,8 +11,8 @@ use tokio::process::Command;
 
 use crate::core::engine::UnitStatus;
 
-/// journalctl arguments for dockerd's last log line. Filters by command, because systemd logs under the same
-/// unit.
+/// The journalctl arguments that print dockerd's last log line. `_COMM=dockerd` excludes the messages that
+/// systemd itself logs for the unit.
 const LAST_LOG_LINE_ARGS: [&str; 7] = [
     "--unit=docker.service",
     "_COMM=dockerd",

@@ -118,7 +118,7 @@ pub fn advertise(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpA
 }
 
 fn split_host_port(text: &str, default_port: u16) -> Result<(&str, u16), AddressError> {
-    // The colons of an IPv6 address do not start a port.
+    // A bare IPv6 address contains colons, so do not mistake its last group for a port.
     let is_only_address = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
     let (host, port) = match text.rsplit_once(':') {
         Some(parts) if !is_only_address => parts,
@@ -162,8 +162,8 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     found.map(|(_, address)| address).ok_or(AddressError::None)
 }
 
-/// Whether Docker or Skep created this interface, judged by its name. Docker also ignores the addresses of
-/// its own networks.
+/// Whether this is the loopback interface, or an interface that Docker or Skep created, judged by its name.
+/// Docker, too, ignores its own networks when it chooses an address.
 fn is_managed_interface(name: &str) -> bool {
     name == "lo"
         || ["docker", "br-", "veth", "skep"]

@@ -26,9 +26,9 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Returns why nothing more should be stored here, as text to append to the directory's name. If space
-    /// was short at the last check (`was_short`), the thresholds are doubled, so that the state does not
-    /// flap.
+    /// If the disk is read-only or counts as full, returns that as text to append to the directory's name. If
+    /// space was short at the last check (`was_short`), twice as much must be free, so that the result does
+    /// not flap.
     pub fn shortage(&self, was_short: bool) -> Option<&'static str> {
         let factor = if was_short { 2 } else { 1 };
         let lacks = |free: Option<u64>, min: u64| free.is_some_and(|free| free < min * factor);

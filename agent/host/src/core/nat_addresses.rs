@@ -16,8 +16,8 @@ pub struct Nat {
 }
 
 impl Nat {
-    /// Returns the local address of the node's manager, or `None` if `advertised` is not the translated
-    /// address.
+    /// Translates the `advertised` address of the node's manager to its address behind the NAT. Returns
+    /// `None` if the IP address in `advertised` is not `self.public`.
     pub fn local_manager(&self, advertised: &str) -> Option<SocketAddr> {
         let advertised: SocketAddr = advertised.parse().ok()?;
         (advertised.ip() == self.public).then_some(SocketAddr::new(self.local, self.listen_port))

@@ -93,8 +93,8 @@ impl NodeAddresses {
         } else {
             SocketAddr::new(self.advertise.ip(), port)
         };
-        // If the listen or data path address was the same as the advertised address, it changes with the
-        // advertised address, provided that the new address is local.
+        // A listen or data path address that equaled the old advertised address moves to the new advertised
+        // address, but only if this host has the new address.
         let follows = |address: IpAddr| address == self.advertise.ip() && is_local(advertise.ip());
         let listen = named_listen.unwrap_or_else(|| {
             let address = match self.listen.ip() {

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns the output of `iptables-save`, first for the variant in use (legacy or nft). Includes the other
-/// variant only if it has rules or drops packets.
+/// Returns the output of `iptables-save` for each variant of iptables (legacy and nft). The variant in use
+/// comes first. The other variant is included only if it has rules or drops packets.
 ///
 /// # Errors
 /// An installed command fails.

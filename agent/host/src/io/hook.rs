@@ -35,8 +35,8 @@ pub fn last_line(output: &[u8], max_chars: usize) -> String {
     line.chars().take(max_chars).collect()
 }
 
-/// Kills a hook and its children on drop. A surviving child could act after the caller has lost its lease or
-/// its leadership.
+/// Kills a hook program and its child processes when dropped. A surviving child could act after the caller
+/// has lost its lease or its leadership.
 struct ProcessGroup(Option<u32>);
 
 impl ProcessGroup {

@@ -44,7 +44,8 @@ fn causes(error: &reqwest::Error) -> String {
 /// # Errors
 /// Fails if `roots` has no valid certificate.
 pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
-    // reqwest panics without a default provider. This call fails only if a provider is already installed.
+    // reqwest panics unless rustls has a default crypto provider. Installing one fails only if one is already
+    // installed.
     default_provider().install_default().ok();
     let mut builder = Client::builder()
         .user_agent(USER_AGENT_VALUE)

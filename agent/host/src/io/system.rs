@@ -84,7 +84,7 @@ pub fn memory() -> Result<u64, SystemError> {
 pub fn disk_space(directory: &Path) -> std::io::Result<DiskSpace> {
     let found = statvfs(directory)?;
     let blocks = blocks_for_root(found.blocks_free(), found.blocks_available());
-    // A file system that reports a total of zero has no limit of its own.
+    // A file system that reports a total of zero blocks or inodes does not limit them.
     let free = |all: u64, free: u64| (all > 0).then_some(free);
     Ok(DiskSpace {
         is_read_only: found.flags().contains(FsFlags::ST_RDONLY),

@@ -41,8 +41,9 @@ struct RunningTask {
 }
 
 impl Baseline {
-    /// Records the running tasks of the services in `state`. If an unchanged service now has fewer tasks, its
-    /// earlier record is kept, because the migration itself may have stopped those tasks.
+    /// Records the running tasks of the services in `state`. If a service has the same spec as at an earlier
+    /// call but fewer tasks, the earlier tasks stay recorded. The migration itself may have stopped the
+    /// missing ones.
     pub fn update(&mut self, state: &ClusterState, hosts: &Inventories) {
         let steady = state
             .services

@@ -104,8 +104,8 @@ pub fn for_services(specs: &[&ServiceSpec], measured: &HostMeasurements) -> Down
     downtime
 }
 
-/// Estimates the downtime of a host that is migrated in place. Docker waits for all containers to stop,
-/// including standalone ones. `docker_start` is how long Docker's last start took.
+/// Estimates the downtime of a host that is migrated in place. The stop time includes standalone containers,
+/// because Docker waits for all containers to stop. `docker_start` is how long Docker's last start took.
 pub fn for_host(
     specs: &[&ServiceSpec],
     measured: &HostMeasurements,

@@ -66,8 +66,8 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
     })
 }
 
-/// Returns the stack file's format version. Docker CLI 20.10 reads version 3.9, but a few settings need a
-/// newer one.
+/// Returns the stack file's format version. It is 3.9, which Docker CLI 20.10 can read, unless a service has
+/// a setting that needs 3.13.
 fn version(services: &Value) -> &'static str {
     let is_new = |service: &Value| {
         let mut networks = service["networks"].as_object().into_iter().flatten();

@@ -108,9 +108,9 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // All ports are open to all clients, so a swarm of one host needs no allow list labels. A swarm
-            // of several hosts keeps the services' labels. An earlier step of its migration may have set a
-            // stricter default allow list, which the labels must override.
+            // All ports are open to all clients, so a swarm of one host needs no allow list labels. In a
+            // swarm of several hosts, the services keep their labels even then. An earlier step of the
+            // migration may have set a stricter default allow list, which the labels must override.
             firewall.allowed.clear();
         }
     }
@@ -119,8 +119,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
 }
 
 impl Firewall {
-    /// Adds the label for `service`, and a note if the user must decide. Returns the clients that may
-    /// connect.
+    /// Translates the hosts' firewall rules into an allow list label for `service`. Adds a note if the user
+    /// must decide with `--allow`. Returns the clients that may connect.
     fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> AddressSet {
         let name = &service.spec.name;
         let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &filtered_ports(old, service));

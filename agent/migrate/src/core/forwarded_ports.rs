@@ -17,8 +17,8 @@ use super::service_requirements::is_disabled;
 /// If this service label is `false`, none of the service's ports are forwarded.
 const LABEL: &str = "skep.migrate.pass-on";
 
-/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the
-/// other ports.
+/// Returns the ports of `service` that can be forwarded. Their sets of hosts (`from` and `to`) are still
+/// empty. [`plan_notes`] lists the ports that cannot be forwarded.
 pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<ForwardedPort> {
     let allowed = AllowLists::from_state(state).for_labels(&service.spec.labels);
     let forwarded = |port: &PortConfig| {

@@ -139,8 +139,9 @@ impl MigrationState<'_> {
                 .any(|node| is_manager(node) && after.contains(&node.id));
             let is_other = first != Some(node.id.as_str());
             let has_last_node = after.contains(&self.last_node);
-            // Prefer the batch for the node that the user chose. The next criteria are, in this order: the
-            // batch lacks the node that runs the command, it has no manager, and it is small.
+            // Prefer the batch of hosts that starts from the node that the user chose (`first`). After that,
+            // prefer a batch without the node that runs the command, then one without a manager, and then the
+            // smallest.
             let rank = (is_other, has_last_node, has_manager, after.len());
             (rank, after)
         });

@@ -117,8 +117,8 @@ pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hol
     holds
 }
 
-/// Whether the container belongs to the current version of its service. A stopped container does not count if
-/// the service also has a running one, because it may belong to an earlier version.
+/// Whether the container counts as part of the current version of its service. A stopped container may belong
+/// to an earlier version, so it counts only if the service has no running container on this host.
 fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
     let mut running = inventory.tasks.iter().filter(|other| other.is_running);
     task.is_running || !running.any(|other| other.service_id == task.service_id)

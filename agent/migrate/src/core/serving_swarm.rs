@@ -57,7 +57,8 @@ fn is_running(task: &Task) -> bool {
 
 /// Returns the reason if the service `id` is not running in Skep yet. `before` lists the nodes on which each
 /// service ran in Docker Swarm. A service that did not run in Docker Swarm is not expected to run in Skep.
-/// Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
+/// Once one of the service's tasks runs, its tasks without a node are ignored, because they may be waiting
+/// for more hosts to be migrated.
 pub fn not_running(skep: &ClusterState, id: &ServiceId, before: &ServiceNodes) -> Option<String> {
     let service = skep.services.get(id)?;
     let ran_on = before.get(id)?;
@@ -68,7 +69,8 @@ pub fn not_running(skep: &ClusterState, id: &ServiceId, before: &ServiceNodes) -
         .values()
         .filter(|task| task.service_id == id && should_run(task));
     let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
-    // Completed tasks count too, because the restart policy may not replace them.
+    // A completed task also counts as started, because the restart policy may not replace it with a running
+    // one.
     let has_started = |task: &&Task| is_running(task) || task.status.state() == TaskState::Complete;
     let is_expected = |task: &Task| match is_global(spec) {
         true => ran_on.contains(&task.node_id) && skep.may_run(&task.node_id),
@@ -94,8 +96,8 @@ pub fn not_running(skep: &ClusterState, id: &ServiceId, before: &ServiceNodes) -
     ))
 }
 
-/// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded
-/// only by the hosts that served it according to `before`.
+/// Builds the port forwarding table. `addresses` maps each node id to its address. A host-mode port is
+/// forwarded only by the hosts on which its service ran in Docker Swarm (`before`).
 pub fn forwarding_table(
     addresses: &BTreeMap<NodeId, Ipv4Addr>,
     docker: &Side,

@@ -110,8 +110,8 @@ impl<'a> ObjectReader<'a> {
         value
     }
 
-    /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings
-    /// are only noted.
+    /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. An unknown setting
+    /// does not make the object unusable, and only adds a note for the user.
     fn read_strict<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, issues) = protobuf::read(self.object, reader);
         let is_usable = issues.iter().all(|issue| matches!(issue, FieldIssue::Unknown(_)));

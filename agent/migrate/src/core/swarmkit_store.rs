@@ -171,7 +171,8 @@ impl Store {
             if *index - 1 != self.index {
                 break;
             }
-            // A manager that received a snapshot may still have stale entries from an earlier leader.
+            // Stop at an entry from an older term. A manager that received a snapshot may still have stale
+            // entries from an earlier leader in its log.
             if entry.term < self.term {
                 return;
             }
@@ -240,8 +241,8 @@ impl Store {
         Some(())
     }
 
-    /// Whether an action changes settings. Other actions only record observed state, which is valid even if
-    /// it was never committed.
+    /// Whether an action in a Raft log entry changes settings. All other actions only record observed state,
+    /// which is valid even if the entry was never committed.
     fn changes_settings(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
         let is_same = |existing: &Zeroizing<Vec<u8>>| field(existing, 3) == field(object, 3);
         key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))

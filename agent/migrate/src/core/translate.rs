@@ -181,8 +181,8 @@ impl Builder<'_> {
             .iter()
             .filter(|network| builtin(network).is_none())
             .collect();
-        // Docker accepts two networks with the same subnet, but Skep rejects the second. So the networks in
-        // use are created first.
+        // Docker accepts two networks with the same subnet, but Skep rejects the second. Create the most used
+        // networks first, so that Skep rejects the less used one.
         networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
         for network in networks {
             let id = network.id.clone();

@@ -66,8 +66,8 @@ struct Comparison<'a> {
     current: &'a NormalizedState,
     desired: &'a DesiredState,
     scope: &'a Scope,
-    /// The networks, secrets and configs that are removed from Docker. No service may use them at that
-    /// moment.
+    /// The networks, secrets and configs that the steps remove from Docker. No service may be using such an
+    /// object when it is removed.
     replaced: BTreeSet<Dependency>,
     difference: Difference,
 }
@@ -196,9 +196,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Adds the steps that make one Docker service match `spec`. If its tasks change, the service is stopped
-    /// first. Otherwise Docker's outdated tasks would keep running during the rolling update, on data that
-    /// the newer version has written.
+    /// Adds the steps that make one Docker service match `spec`. If the spec of its tasks changes, the
+    /// service is stopped before the update. Otherwise Docker's outdated tasks would keep running during the
+    /// rolling update, on data that the service's newer version has written under Skep.
     ///
     /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker
     /// cannot update those. Jobs are recreated too, because every update runs a job again.

@@ -93,7 +93,7 @@ pub async fn stop_docker() -> anyhow::Result<()> {
 }
 
 pub async fn start_docker() -> anyhow::Result<()> {
-    // systemd treats a few restarts within a minute as a failure.
+    // Reset systemd's rate limit, which treats a few restarts within a minute as a failure.
     systemctl(&["reset-failed", "docker.service", "docker.socket"]).await?;
     systemctl(&["start", "docker.socket", "docker.service"]).await
 }
@@ -122,7 +122,7 @@ pub async fn restore_swarm_dir(swarm_dir: &Path) -> anyhow::Result<()> {
         "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"
     );
     stop_docker().await?;
-    // Docker has created an empty directory, which the rename replaces.
+    // Docker has created a new, empty `swarm` directory. The rename replaces it with the saved one.
     let renamed = rename(&saved_swarm_dir(swarm_dir), swarm_dir);
     start_docker().await?;
     if renamed.is_err() {

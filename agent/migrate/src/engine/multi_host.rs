@@ -88,8 +88,8 @@ async fn open(
         return Migrator::connect(swarm_dir, record, reader).await;
     }
     let old = reader.read(&swarm_dir)?;
-    // Translate the swarm now, so that an `--allow` option with an unknown service is an error. Once the
-    // migration has begun, such options are ignored.
+    // Translate the swarm now, so that an `--allow` option that names an unknown service fails the command.
+    // Once the migration has begun, an unknown service in `--allow` is ignored.
     reader.translate(&old, None)?;
     let record = MigrationRecord {
         hosts: list_hosts(&old).await?,
@@ -334,9 +334,9 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // Wait for the migrated services only after this run has executed a step. If a service does not start,
-    // the migration stops. The user can then rerun the command, which continues without waiting for that
-    // service.
+    // Wait for the migrated services to start only if this run of the command has executed a step. If a
+    // service does not start, the wait fails and the migration stops. The user can then rerun the command,
+    // which continues without waiting for that service.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {

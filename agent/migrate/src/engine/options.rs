@@ -23,8 +23,8 @@ pub struct SourceOptions {
 }
 
 impl SourceOptions {
-    /// Returns options that also read the swarm's last, possibly unconfirmed change. The old manager would
-    /// also apply that change when it restarts.
+    /// Returns options that include the swarm's last change, even if it is not known to be committed. The old
+    /// manager would also apply that change when it restarts.
     pub fn newest(key_file: Option<PathBuf>) -> SourceOptions {
         SourceOptions {
             key_file,

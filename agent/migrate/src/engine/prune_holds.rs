@@ -143,7 +143,7 @@ async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>
     let mut ids = BTreeSet::new();
     for image in images {
         match api.find(&format!("/images/{image}/json")).await {
-            // The name is not a valid image reference.
+            // Skip a name that the Engine rejects as an invalid image reference.
             Err(error) if error.is::<EngineApiError>() => {}
             found => ids.extend(found?.map(|image| text(&image["Id"]))),
         }
@@ -165,8 +165,8 @@ async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
     created.with_context(|| format!("create the container {name}"))
 }
 
-/// Builds the create request for a container that uses the held volumes or image. The container has no
-/// runnable program.
+/// Builds the create request for a container that protects the volumes or the image of `hold` from pruning.
+/// The container cannot run, because its entry point does not exist.
 fn container_body(hold: &Hold) -> Value {
     let mount = |volume: &String| {
         let target = format!("/volumes/{volume}");

@@ -186,8 +186,8 @@ fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
     }
 }
 
-/// Uses the old manager's address, unless the user has specified another. Detects a wrong address before
-/// Docker is stopped.
+/// Makes Skep advertise the old manager's address, unless the user has specified another. Fails if this host
+/// does not have that address, so that the mistake shows before Docker is stopped.
 fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<()> {
     if !addresses.advertise.is_empty() {
         return Ok(());

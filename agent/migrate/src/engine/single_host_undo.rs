@@ -183,9 +183,9 @@ impl Changes {
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
-    /// Writes the changes to Docker. Docker's node is still drained from `skep migrate run`, so Docker cannot
-    /// start an outdated version of a service on data that a newer version has written. The step that updates
-    /// the node ends the drain.
+    /// Writes the changes made in Skep to the Docker swarm. Docker's node is still drained from
+    /// `skep migrate run`, so Docker cannot start an outdated version of a service on data that a newer
+    /// version has written. The drain ends with the undo step that updates the node.
     async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;

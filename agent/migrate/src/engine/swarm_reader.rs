@@ -22,8 +22,8 @@ use crate::core::swarmkit_store::{Store, StoreError, UnconfirmedPolicy};
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 
-/// The allow rules, firewalls and volumes of all hosts. A multi-host migration persists them, because a host
-/// can lose its firewall rules in a restart.
+/// The user's `--allow` options, and the firewall rules and volumes of all hosts. A multi-host migration
+/// saves them on disk, because a host can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct TranslationInputs {
     pub allow: Vec<AllowRule>,

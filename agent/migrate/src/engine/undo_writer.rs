@@ -25,9 +25,9 @@ const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
 /// How long tasks may take to stop, in addition to their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a
-/// request with a timeout but still execute it. So after a failure, this compares again and applies the
-/// remaining steps.
+/// Calls `compare`, and applies the resulting steps to the Docker manager at `socket`. After a failure, calls
+/// `compare` again to find the remaining steps, because a busy swarm may execute a request even though it
+/// reports a timeout.
 ///
 /// # Errors
 /// The Engine still does not respond, or still rejects steps.

@@ -59,8 +59,8 @@ impl BaselineFile {
         self.store(baseline, &swarm.state)
     }
 
-    /// Creates the file if it is missing. The file's existence signals to a repeated `undo` that the node may
-    /// still be drained.
+    /// Creates the baseline file if it is missing. If `undo` is run again and finds the file, it knows that
+    /// the node may still be drained.
     pub fn create(&self) -> anyhow::Result<()> {
         self.write(&self.load()?)
     }

@@ -125,7 +125,8 @@ impl PortForwarder {
     }
 }
 
-/// Removes the rules and the stored table. No agent may be maintaining them meanwhile.
+/// Removes the port forwarding rules and the stored table. The caller must ensure that no agent is still
+/// maintaining the rules.
 ///
 /// # Errors
 /// Fails if a step fails. The file is removed last, so that the removal can be retried.

@@ -91,8 +91,8 @@ impl Server {
         Ok(json_lines::write(&mut stream, &reply).await?)
     }
 
-    /// Sets or removes the table. A table that was stored but could not be applied is retried in later
-    /// rounds.
+    /// Sets or removes the port forwarding table. If a table was stored but its rules could not be installed,
+    /// the server tries again later.
     async fn update(&mut self, host: Option<HostTable>) -> anyhow::Result<Vec<String>> {
         match host {
             Some(host) => self.install(host).await?,

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use skep_orchestrator::network::allow_list::ALL;
 
-/// The value of `skep.ingress.allow` that admits no client. The swarm's own hosts and containers are always
-/// allowed.
+/// The value of `skep.ingress.allow` that admits no outside client. The swarm's own hosts and containers can
+/// still connect.
 pub const NOBODY: &str = "127.0.0.1";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

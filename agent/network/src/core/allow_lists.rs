@@ -24,9 +24,9 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 }
 
 /// Returns the data plane entries for host-mode ports that have an allow list. While any client is banned,
-/// returns entries for all host-mode ports. Each port gets one entry for the node's own addresses, and one
-/// for each floating IP that is dedicated to a service. On a dedicated floating IP, the eBPF programs ignore
-/// the entries for the node's addresses.
+/// returns entries for all host-mode ports. Each port gets one entry for the node's own addresses. It also
+/// gets one entry for each floating IP that is dedicated to a service, because the eBPF programs do not apply
+/// the first entry to such an address.
 pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in assignments.tasks.values() {

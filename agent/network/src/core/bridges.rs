@@ -53,8 +53,8 @@ impl Bridges {
     }
 }
 
-/// The lowest alias address in the bridge's subnet. The first eighth of the subnet is left to Docker, which
-/// assigns addresses from the bottom.
+/// The lowest address in the subnet of `docker_gwbridge` that can be an endpoint's alias. The first eighth of
+/// the subnet is left to Docker, which assigns the lowest addresses first.
 pub fn first_alias(bridge: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(
         bridge

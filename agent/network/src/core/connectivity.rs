@@ -173,8 +173,8 @@ impl ConnectivityChecker {
                     peer.failure_before_silence = peer.plain.failure();
                 }
                 (None, Some(since)) => {
-                    // The peer responds again. If its silence was short, discard the faults found meanwhile,
-                    // because its agent may just have restarted.
+                    // The peer responds to probes again. If it was silent only briefly, its agent may just
+                    // have restarted. In that case, discard the faults that were found during the silence.
                     if now < since + peer.silence_timeout(now) {
                         peer.plain.restore_result(peer.failure_before_silence);
                         if let Some((_, check)) = &mut peer.tunnel {
@@ -350,8 +350,8 @@ impl TestedPeer {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.failure());
         if let (Some(silence), Some(since)) = (self.probe_fault.silence, self.silent_since) {
             if now < since + self.silence_timeout(now) {
-                // The silence is still short, so failed tests are ignored. The peer's agent may just be
-                // restarting.
+                // The peer has been silent only briefly, so its agent may just be restarting. Ignore the
+                // tests that have failed during the silence.
                 (plain, tunnel) = (self.failure_before_silence, None);
             } else {
                 faults.insert(fault(TrafficKind::Probes, silence == Silence::Inbound));

@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-/// The link-local address at which containers reach their node's metrics. Containers also send DNS queries
-/// here, until the node's DNS server listens on their own loopback.
+/// The link-local address at which containers reach their node's metrics. A container also sends its DNS
+/// queries here, until the node's DNS server listens on the container's loopback.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 /// The placeholder address to which a node's own connections to published ports are redirected.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);

@@ -65,8 +65,8 @@ struct Container<'a> {
     has_net_admin: bool,
     service_id: &'a str,
     workload: Option<&'a WorkloadAssignment>,
-    /// Whether the task was created with egress rules. If so, and if `workload` is `None` because the service
-    /// was removed, the task may resolve no external name.
+    /// Whether the task was created with egress rules. This matters after the service is removed, when
+    /// `workload` is `None`: a task that had egress rules may then resolve no external name.
     had_egress_rules: bool,
     /// The aliases of `--link`, by network id. See [`Client::links`].
     links: BTreeMap<String, BTreeMap<String, String>>,
@@ -193,9 +193,9 @@ impl<'a> TableBuilder<'a> {
             // `internal_only` is also true while none of the container's networks is known yet, so that no
             // query can leak to outside servers.
             let internal_only = networks.iter().all(|network| network.internal);
-            // Hide the networks' names from the HTTP gateway. It does not need them, because the managers
-            // resolve swarm names for it. If it saw them, any container on its networks could take the name
-            // of an external authentication server.
+            // Hide the swarm's names from the HTTP gateway. Otherwise any container on the gateway's networks
+            // could take the name of an external authentication server. The gateway does not need the swarm's
+            // names, because the managers resolve them on its behalf.
             let mut gateways = self.assignments.gateways.values();
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();
@@ -205,8 +205,8 @@ impl<'a> TableBuilder<'a> {
                 None => container.had_egress_rules.then(Egress::default),
             };
             // A container with `NET_ADMIN` may run a VPN, so its queries are forwarded from inside its own
-            // namespace. A container with egress rules is an exception, because the rules may block queries
-            // from there to the node's name servers.
+            // network namespace. This is not done if the container has egress rules, because those rules may
+            // block the queries on their way from the container to the node's name servers.
             let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
             let client = Client {
                 identities: container.workload.map(policy::identities).unwrap_or_default(),

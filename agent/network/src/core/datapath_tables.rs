@@ -159,8 +159,8 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     let mut assignments = inputs.assignments.clone();
     let is_chosen = inputs.backend_filter();
     for endpoint in assignments.endpoints.values_mut() {
-        // For standalone containers on this node, local state overrides the managers' state, which lags
-        // behind.
+        // Ignore whether the managers mark a standalone container on this node as draining. This node's own
+        // state is more recent than theirs.
         if inputs.assignments.attachments.contains_key(endpoint.id.as_str()) {
             endpoint.draining = false;
         }
@@ -382,8 +382,9 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // The IPv6 task list is optional, but the IPv4 list above is not. Even a port that is published on an
-    // IPv6 address needs an IPv4 entry, because the node's own processes connect over IPv4.
+    // `tasks_v6` is needed only if the service accepts IPv6 clients, but `tasks_v4` is always needed. Even a
+    // port that is published on an IPv6 address needs an IPv4 entry, because the node's own processes connect
+    // over IPv4.
     let tasks_v6 = published
         .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));

@@ -15,8 +15,8 @@ use crate::core::allow_lists::{base_chain, scoped_ports};
 use crate::core::nft_syntax::{accept_rules, delete_table, family, nft_set};
 use crate::core::published_ports::{protocol_name, ranges};
 
-/// The two alternating names of the deny list's nftables table, each with the family. A new table is filled
-/// under the unused name, so that the old table stays in force meanwhile.
+/// The two names that the deny list's nftables table uses in turn. Each includes the table's family (`inet`).
+/// A new table is filled under the unused name, so that the old table stays in force meanwhile.
 pub const TABLES: [&str; 2] = ["inet skep_deny_a", "inet skep_deny_b"];
 /// The max number of elements in one transaction. The kernel does not yield the CPU during a transaction.
 /// With 100,000 elements, that can last so long that other nodes consider this node dead.

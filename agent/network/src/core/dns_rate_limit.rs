@@ -39,8 +39,8 @@ const PER_SITE: RateLimit = RateLimit {
     rate: 10_000,
 };
 
-/// The nft keyword, set type and limits of each address family. The /64 limit is checked first, so one client
-/// cannot exhaust its /48.
+/// The nft keyword, set type and limits of each address family. For IPv6, the limit per /64 is checked before
+/// the limit per /48, so that one client cannot use up the quota of its whole /48.
 const FAMILIES: [(&str, &str, &[RateLimit]); 2] = [
     ("ip", "ipv4_addr", &[PER_ADDRESS]),
     ("ip6", "ipv6_addr", &[PER_SUBNET, PER_SITE]),

@@ -94,7 +94,8 @@ impl ZoneInputs<'_> {
         }
         for name in &named.names {
             let name = name.to_ascii_lowercase();
-            // If a gateway router has this host name, the name must resolve to the gateway instead.
+            // Skip the service's address record if an HTTP route uses the same host name. That name must
+            // resolve to the gateway.
             if !self.hosts.contains(&format!("{name}.{zone}")) {
                 zones.add(zone, &name, address_entry(self.addresses(named)));
             }

@@ -118,10 +118,10 @@ pub struct JoinRecord {
     pub alias_index: Option<u32>,
 }
 
-/// Prefix lengths for a container's routes to the DNS resolver. Docker refuses duplicate routes in a
-/// container, so each additional endpoint gets a shorter prefix. The kernel uses the most specific route.
-/// When that route's endpoint is removed, the next route takes over. Apart from the resolver, no address
-/// within these prefixes is in use.
+/// The prefix lengths for a container's routes to the DNS resolver. Each of the container's endpoints has one
+/// such route. Docker refuses duplicate routes, so each additional endpoint gets a shorter prefix. The kernel
+/// uses the most specific route. When that route's endpoint is removed, the next route takes over. Apart from
+/// the resolver, no address within these prefixes is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
 /// A connected container endpoint on this node, in the form that the data plane and DNS use.
@@ -516,9 +516,9 @@ fn join_response(
             network.gateway.to_string()
         },
         static_routes: routes.chain(default_v6).collect(),
-        // Disable Docker's fallback gateway only on internal networks. On other networks, the fallback gives
-        // a container a default route through docker_gwbridge if the container loses the network that
-        // provided its default route.
+        // Docker's gateway service gives a container a default route through `docker_gwbridge` if the
+        // container loses the network that provided its default route. Disable this fallback only on internal
+        // networks.
         disable_gateway_service: network.internal,
     }
 }

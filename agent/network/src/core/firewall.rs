@@ -334,9 +334,9 @@ fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> Strin
     let address = bridge.address.addr();
     let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
     let node = inputs.node_address;
-    // Replies to loopback clients get the bridge's address as a temporary destination, so that the kernel
-    // routes them. The alternative, `route_localnet`, would expose the loopback to the bridge even after Skep
-    // is removed.
+    // A reply to a client on the loopback is addressed to 127.0.0.0/8, so the kernel would not route it. The
+    // rules therefore change its destination to the bridge's address, and change it back after routing. The
+    // alternative, `route_localnet`, would expose the loopback to the bridge even after Skep is removed.
     let loopback_reply =
         format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
     let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));

@@ -34,9 +34,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Whether the cloud provider may still route the address to the previous active node, and that node is
-    /// alive. If so, replies must not leave through the new active node yet. The cloud would drop them,
-    /// because their source address does not belong to that node yet.
+    /// Whether replies must not leave through the address's new active node yet. This is the case while the
+    /// previous active node is alive and the cloud provider may still route the address to it. The provider
+    /// would drop replies that leave through the new node, because their source address does not belong to
+    /// that node yet.
     pub fn awaits_provider(&self, status: &LeaseStatus, dead: &BTreeSet<u32>) -> bool {
         let is_unconfirmed = match status.holder {
             Some(active) => self.unconfirmed.contains(&active),
@@ -57,8 +58,8 @@ pub struct Interface {
     pub local_address: Option<Ipv4Addr>,
     /// The gateway of the default route through this interface.
     pub router: Option<Ipv4Addr>,
-    /// The floating IP's subnet, if it needs a route. `None` if one of this node's addresses already provides
-    /// that route.
+    /// The floating IP's subnet, if Skep must add a route to that subnet. `None` if one of this node's own
+    /// addresses already provides the route.
     pub route: Option<IpNet>,
 }
 

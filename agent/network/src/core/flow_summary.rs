@@ -301,8 +301,8 @@ impl<'a> NameIndex<'a> {
 
     fn sender(&self, network: Option<&NetworkAssignment>, source: SocketAddr, entry: u32) -> FlowEnd {
         let mut from = self.flow_end(network, source);
-        // A link-local source address means that the node's own process connects to a published port, so the
-        // node is the sender.
+        // If the source address is link-local, a process on the node is connecting to a published port. Show
+        // the node as the sender.
         if from.node.is_empty() && matches!(source.ip(), IpAddr::V4(address) if address.is_link_local()) {
             from.node = self.node(entry);
         }

@@ -47,8 +47,8 @@ impl Chain {
     }
 }
 
-/// Whether a policy or another program's rule may block packets. `listed` is the output of
-/// `iptables -S CHAIN`.
+/// Whether `chain` may block packets, either by its policy or by another program's rule. `listed` is the
+/// output of `iptables -S CHAIN`.
 pub fn may_block(chain: Chain, listed: &str) -> bool {
     let accepts = format!("-P {} ACCEPT", chain.name());
     !listed

@@ -19,7 +19,7 @@ const HEADER_LEN: usize = 16;
 /// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first
 /// attribute's header.
 const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
-/// The name of firewalld's table. Its creation shows that firewalld has just started, and does not know
+/// The name of firewalld's table. When this table is created, firewalld has just started and does not know
 /// Skep's interfaces yet.
 const FIREWALLD_TABLE: &str = "firewalld";
 

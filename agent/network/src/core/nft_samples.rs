@@ -59,7 +59,8 @@ fn port_forwarding_script() -> String {
         name: "docker0".to_string(),
         addresses: vec![NODE.into()],
     }];
-    // The second script gets no interfaces, as on a host behind NAT, whose node address is on no interface.
+    // Build the script a second time without interfaces. This covers a host behind NAT, where no interface
+    // has the node's address.
     rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 
@@ -154,7 +155,7 @@ fn allow_list_tables() -> Tables {
         ..PortConfig::default()
     };
     let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
-    // With this many networks, the rules use a set.
+    // An allow list with this many networks is written as an nft set, not as one rule per network.
     let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
     let task = TaskAssignment {
         ports: vec![port],

@@ -134,8 +134,8 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .collect();
     let endpoints = endpoints(assignments, locals, &isolated);
     // The data plane needs to know the workloads of a network only if policy applies to one of the network's
-    // endpoints. An endpoint with an unknown owner counts too, because its earlier rules may still be in the
-    // data plane.
+    // endpoints. Assume that policy applies to an endpoint whose workload is unknown, because the endpoint's
+    // earlier rules may still be in the data plane.
     let needs_workloads = |endpoint: &&Endpoint<'_>| {
         let has_rules =
             |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
@@ -211,7 +211,7 @@ fn endpoints<'a>(
             });
         }
     }
-    // An ended task's addresses may have been reassigned.
+    // Skip ended tasks, because their addresses may have been reassigned.
     for task in assignments
         .tasks
         .values()
@@ -321,8 +321,9 @@ fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
     })
 }
 
-/// Lets a task with egress rules reply on its host-mode ports. The rule is one range from the lowest to the
-/// highest port. The ports in between open no hole, because the firewall checks that each packet is a reply.
+/// Lets a task with egress rules reply on its host-mode ports. A single rule covers the range from the lowest
+/// to the highest of these ports. The task cannot use the other ports in that range to open connections,
+/// because the firewall checks that each packet is a reply.
 fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
     let ports = task
         .ports

@@ -11,6 +11,6 @@ pub fn probe_keys(assignments: &Assignments) -> Keys {
         return Keys::default();
     };
     let keys = [&swarm.probe_key, &swarm.secondary_probe_key];
-    // An absent key is empty, so the conversion fails and the key is skipped.
+    // A key that is not set has no bytes. Its conversion to a fixed-size array fails, so the key is skipped.
     Keys::new(keys.into_iter().filter_map(|key| key.as_slice().try_into().ok()))
 }

@@ -12,7 +12,8 @@ use skep_model::DnsConfig;
 /// The DNS settings of containers that have none of their own. Docker's `daemon.json` overrides the node's
 /// resolv.conf. The result has name servers only if `daemon.json` has some.
 pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
-    // dockerd does not start with invalid JSON, so such a file is not in effect.
+    // Ignore a `daemon.json` that is not valid JSON. dockerd does not start with such a file, so its settings
+    // cannot be in effect.
     let settings: Value = serde_json::from_str(daemon_json).unwrap_or_default();
     let setting = |key: &str| -> Vec<String> {
         let values = settings[key].as_array().into_iter().flatten();

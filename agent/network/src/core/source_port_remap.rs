@@ -40,8 +40,8 @@ pub fn chains(tables: &Tables) -> String {
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
             if let Some(ports) = port_set(ports) {
-                // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft
-                // has created that set.
+                // Use an anonymous set for the ports. nft 1.0.6 crashes when it lists a named port set that a
+                // later version of nft has created.
                 let is_taken = format!("meta nfproto {family} {name} sport {ports}");
                 dispatch += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
                 check += &format!("\t\t{is_taken} goto skep_taken_port\n");

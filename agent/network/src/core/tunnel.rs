@@ -198,8 +198,8 @@ impl Keys {
             }
             return reached;
         }
-        // The old pair can be removed soon, because other nodes switch to the newest key once they have a
-        // session with it.
+        // Remove the old key pair after a short grace period. Other nodes stop using the old key once they
+        // have a session with the new key.
         let is_finished = reached && now_s.abs_diff(self.since_s) >= OLD_KEY_GRACE_SECS;
         if is_finished {
             self.pairs.remove(0);

@@ -86,9 +86,9 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
         .collect()
 }
 
-/// Returns the value of [`NodeDescription::other_addresses`]. The list's length is limited. Public
-/// addresses come first, because egress rules would treat an omitted public address as part of the internet.
-/// Floating IPs are omitted, so that a failover does not change the node's description.
+/// Returns the value of [`NodeDescription::other_addresses`]. The list is cut off at a maximum length. Public
+/// addresses come first, because egress rules would treat a public address that was cut off as part of the
+/// internet. Floating IPs are never listed, so that a failover does not change the node's description.
 pub fn reported_addresses(
     uplinks: &[UplinkEntry],
     data_path_address: IpAddr,

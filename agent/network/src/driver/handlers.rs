@@ -92,7 +92,8 @@ impl Driver {
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
         let connect = async {
             self.connect_endpoint(&plane, &request.endpoint_id, &plan).await?;
-            // Older Engines create the namespace only after this call.
+            // Wait for the container's DNS only for its first endpoint, and only if its network namespace
+            // exists. Older Engines create the namespace only after `Join` has returned.
             if !plan.is_first || !container_sockets::exists(Path::new(&request.sandbox_key)) {
                 return Ok(());
             }
@@ -127,8 +128,9 @@ impl Driver {
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The MTU is raised to 1280, because the kernel disables IPv6 below that. If the path's MTU is
-        // smaller, the outer packets are fragmented.
+        // With IPv6, raise the MTU to at least 1280, because the kernel disables IPv6 on an interface with a
+        // smaller MTU. If the path between the nodes cannot carry that size, the outer packets are
+        // fragmented.
         let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
         let ifindex = self
             .shared
@@ -177,8 +179,8 @@ impl Driver {
             .get_mut(&request.endpoint_id)
             .ok_or_else(unknown)?;
         let joined = endpoint.joined.as_ref().ok_or_else(unknown)?;
-        // Lets connections to 127.0.0.1 reach the container. This is safe, because the firewall blocks
-        // packets from the container to the node's loopback.
+        // Lets the node's processes reach the container's published ports at 127.0.0.1. This is safe, because
+        // the firewall blocks packets from the container to the node's loopback.
         sysctl::route_localnet(&joined.host_name, true)?;
         // Docker may repeat this call. A repeated call reserves nothing, because the bindings of a running
         // container never change.

@@ -212,7 +212,7 @@ fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> 
         .iter()
         .flat_map(|link| link.addresses.iter().copied());
     let addresses = addresses.filter(|address| address.is_ipv4() && *address != RESOLVER);
-    // The address of systemd-resolved's stub is in no interface's address list.
+    // Add the address of systemd-resolved's stub explicitly, because no interface lists it.
     addresses.chain([STUB_RESOLVER.into()]).collect()
 }
 

@@ -166,8 +166,8 @@ pub(super) async fn run_with_input(
         .await
         .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
     let output = output.map_err(run_error)?;
-    // The exit status is checked first. If nft refuses a script and exits early, its message is more useful
-    // than "broken pipe".
+    // Report an error from writing the script only if nft succeeded. If nft refuses a script and exits early,
+    // its own message is more useful than "broken pipe".
     if output.status.success() {
         return written.map_err(run_error);
     }

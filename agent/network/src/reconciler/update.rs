@@ -240,8 +240,8 @@ impl NetworkReconciler {
         withdrawn
     }
 
-    /// Finds the interface for each floating IP. This must happen before the probes are given the addresses'
-    /// leases.
+    /// Finds the interface for each floating IP. Call this before telling the probe thread about the floating
+    /// IPs' leases.
     fn sync_floating_ip_interfaces(
         &mut self,
         assignments: &Assignments,

@@ -30,7 +30,8 @@ pub fn reason_to_withdraw(
         .peers
         .values()
         .filter(|peer| peer.ready && peer.index != swarm.self_index);
-    // With only one peer, isolation proves nothing: the peer may have failed, not this node.
+    // If this node has only one peer, unanswered probes prove nothing: the peer may have failed, not this
+    // node.
     (is_isolated && peers.count() > 1).then_some("the node reaches no other node")
 }
 

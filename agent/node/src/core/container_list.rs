@@ -7,8 +7,8 @@
 
 use skep_docker::core::container::{Container, Phase};
 
-/// Whether the container must be inspected, because `row`, its entry in the Engine's container list, differs
-/// from the cached state.
+/// Whether the container must be inspected. That is the case if its cached state is missing or incomplete, or
+/// differs from `row`, the container's entry in the Engine's container list.
 pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
     match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,

@@ -140,9 +140,9 @@ impl Observed {
         self.retry_at.retain(|id, _| exists(id));
     }
 
-    /// Records that a container has exited. Returns `false` if the container must be inspected instead, for
-    /// example if its task has a host port. The container holds that port until the Engine has torn down its
-    /// network, and the replacement task may need the port.
+    /// Records that a container has exited. Returns `false`, and records nothing, if the caller must inspect
+    /// the container instead. One such case is a task with a host port: the exited container holds the port
+    /// until the Engine has torn down the container's network, and the replacement task may need that port.
     pub fn record_exit(&mut self, container_id: &str, code: i64, desired: &DesiredState) -> bool {
         let Some(container) = self.containers.get_mut(container_id) else {
             return false;
@@ -443,8 +443,9 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
                 .push(Action::AwaitListening { task_id, pid });
         }
         Health::Unchecked | Health::Healthy => {
-            // After a restart of the agent, only the managers know that the task runs. Restore the local status,
-            // because the metrics need the container's pid. The status is not sent to the managers again.
+            // After a restart of the agent, the node has no status for this task, although the managers know
+            // that it runs. Rebuild the local status, because the metrics need the container's pid. The
+            // status is not sent to the managers again.
             if running && pid > 0 && !observed.statuses.contains_key(&task_id) {
                 let status = status(
                     TaskState::Running,

@@ -76,9 +76,10 @@ pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snaps
 
 /// Returns the NICs to record for this node's addresses, and whether any address has been replaced.
 ///
-/// `settled` holds the addresses that were already checked since the agent started. The recorded
-/// [`Nic::other_addresses`] of their NICs stay unchanged. The reason is that some hosts have both the old and
-/// the new address for a while. A new address that got into that list could never replace the old one.
+/// `settled` holds the addresses that were already checked since the agent started. For their NICs, the
+/// recorded [`Nic::other_addresses`] are not updated. During an address change, some hosts have both the old
+/// and the new address for a while. An update at that time would add the new address to `other_addresses`,
+/// and an address in that list is never chosen as a replacement.
 pub fn update_nics(
     addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

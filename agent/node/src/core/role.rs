@@ -22,8 +22,8 @@ pub struct RoleState {
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
     /// again.
     pub stored_raft_id: Option<u64>,
-    /// The last attempt to start the manager failed. Other steps, such as renewing the certificate, then come
-    /// before the next attempt.
+    /// Whether the last attempt to start the manager failed. If so, other steps, such as renewing the
+    /// certificate, take priority over the next attempt.
     pub has_start_failed: bool,
     /// The manager stopped because disk writes failed, and the disk now has space again.
     pub needs_restart: bool,
@@ -68,7 +68,8 @@ pub fn next_step(current: &RoleState, assigned: Option<&SwarmAssignment>) -> Ste
     }
     match (raft_id, current.raft_id.or(current.stored_raft_id)) {
         (Some(0), Some(_)) => Step::Stop,
-        // The running manager is left over from an earlier promotion.
+        // The running manager has a different Raft id than the assigned one, so it is left over from an
+        // earlier promotion.
         (Some(id), Some(running)) if id != running => Step::Stop,
         (Some(id), None) if id != 0 => Step::Start(id),
         (_, Some(id)) if current.stored_raft_id.is_some() => Step::Start(id),

@@ -9,9 +9,9 @@ use skep_model::{TaskId, TaskState};
 
 use super::plan::Observed;
 
-/// Returns the tasks in `with_files` whose container has ended or will never start. Unknown tasks are
-/// returned only after the managers have sent the complete assignments. Before that, such a task may belong
-/// to an earlier session.
+/// Returns the tasks in `with_files` whose container has ended or will never start. A task that is missing
+/// from the assignments is returned only once the managers have sent the complete assignments. Until then,
+/// the task may still be assigned to this node.
 pub fn stale_tasks(
     with_files: &BTreeSet<TaskId>,
     desired: &DesiredState,

@@ -13,7 +13,8 @@ pub async fn report(channels: &MemberChannels) -> Progress {
         node_id: channels.node_id.clone(),
         ..Progress::default()
     };
-    // Only the leader has sessions, through which the nodes report their indexes.
+    // Nodes report their applied indexes through their sessions with the leader. So a manager that has such
+    // reports is the leader.
     let leader = channels
         .manager()
         .filter(|manager| !manager.applied_indexes().is_empty());

@@ -95,7 +95,8 @@ impl Daemon {
         // continued without this manager, the cached list may omit it, and the node would distrust its own
         // manager.
         start.managers.roster = roster;
-        // The address is set explicitly, because the assignment cache may have been lost.
+        // Set the data path address explicitly. It normally comes from the assignment cache, which may have
+        // been lost.
         start.data_path_address = addresses.data_path.to_string();
         Ok(start)
     }

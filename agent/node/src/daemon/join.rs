@@ -154,8 +154,8 @@ impl Daemon {
         if self.context.has_data_plane {
             check_firewall_support().await?;
         }
-        // Local networks of a swarm that was not left cleanly would conflict with network names in the new
-        // one.
+        // If this node did not leave its previous swarm cleanly, that swarm's Docker networks may still exist
+        // here. Remove them, because their names could conflict with networks of the new swarm.
         let has_local_networks = !self.context.driver.local_networks().borrow().is_empty();
         if has_local_networks
             && let Err(failure) = remove_local_networks(&self.context.engine, &self.context.driver).await
@@ -170,7 +170,7 @@ impl Daemon {
 async fn check_firewall_support() -> Result<(), ApiError> {
     match nft::check().await {
         Ok(()) => Ok(()),
-        // A timeout only means that the host is busy.
+        // A timeout means that the host is busy, not that it rejects the rules. So the check passes.
         Err(failure @ ToolError::TimedOut(..)) => {
             tracing::warn!(error = %chain(&failure), "try the firewall rules");
             Ok(())

@@ -124,8 +124,8 @@ impl Daemon {
 /// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
 fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
     // A manager that is still starting has Raft data too, so it also gets the warning. Read `is_starting`
-    // before `manager()`: the flag is cleared only after the manager is published, so this order cannot miss
-    // both.
+    // before calling `manager()`. The flag is cleared only after `manager()` has begun to return the manager,
+    // so at least one of the two reads detects a manager that finishes starting meanwhile.
     let is_starting = channels.role_status.borrow().is_starting;
     let manager = channels.manager();
     if manager.is_none() && !is_starting {

@@ -35,8 +35,8 @@ pub(super) async fn notify_managers(
         let result = retry_leave(leave, progress).await;
         return result.map_err(|failure| recovery_hint(&channels.node_id, &failure));
     }
-    // This node is a worker or the only manager. Skip the notification if it is a manager without a leader:
-    // there is no other manager to notify, and a stopped manager would not respond to its own request.
+    // This node is a worker, or the swarm's only manager. If it is the only manager and there is no leader,
+    // skip the notification: no other manager exists, and this one would not respond to its own request.
     let manager = channels.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(NOTIFY_TIMEOUT).await
@@ -50,8 +50,8 @@ fn is_one_of_several_managers(channels: &MemberChannels) -> bool {
     if let Some(manager) = channels.manager() {
         return manager.has_peers();
     }
-    // No manager is running here, but the node may still be one: its manager may be failing to start, or the
-    // node was just promoted.
+    // No manager is running here, but the node may still have the manager role: its manager may be failing to
+    // start, or the node was just promoted.
     let assigned_raft_id = channels
         .desired
         .borrow()
@@ -64,8 +64,8 @@ fn is_one_of_several_managers(channels: &MemberChannels) -> bool {
     is_manager && channels.managers.borrow().addresses.len() > 1
 }
 
-/// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the
-/// quorum needs may be restarting.
+/// Repeats the leave request until a leader has removed this manager, for at most `MANAGER_REMOVAL_TIMEOUT`.
+/// A refused request is repeated too, because a manager that the quorum needs may be restarting.
 async fn retry_leave<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
 where
     F: Future<Output = Result<(), ClientError>>,

@@ -64,7 +64,7 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
     });
     match tokio::time::timeout(MANAGER_START_TIMEOUT, tried).await {
         Ok(Some(role)) if role.is_starting => Err(failed(role.error)),
-        // The manager continues to start in the background.
+        // The manager has started, or continues to start in the background.
         _ => Ok(()),
     }
 }
@@ -103,7 +103,7 @@ pub(super) fn start_params(
     let mut managers = desired.managers().unwrap_or_default();
     let addresses = &mut managers.addresses;
     // Also try the manager addresses from `member_info`, which may be older than those in the assignments. If
-    // a manager still responds at one of them, it tells this node the current managers.
+    // a manager still responds at one of these addresses, it sends this node the current list of managers.
     let old: Vec<String> = member_info
         .managers
         .iter()

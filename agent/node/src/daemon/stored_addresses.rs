@@ -72,8 +72,8 @@ pub async fn update_addresses(
         // A failure to store the address is only logged, because the next start finds the address again.
         tracing::warn!(error, "store the new address");
     }
-    // Record the interface of each new address now. `address_change.rs` does that too, but the address may
-    // change again before then.
+    // Record the interface of each new address now. `address_change.rs` also records the interfaces, but only
+    // later, and an address may change again in the meantime.
     let advertised = member_info
         .advertise
         .parse()

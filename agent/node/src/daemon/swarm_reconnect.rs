@@ -177,8 +177,8 @@ pub(super) fn update_cached_address(
     Ok(desired)
 }
 
-/// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet,
-/// because the manager may be about to be restored.
+/// Waits for a handshake with the manager at `address`. The address is added to this node's list of managers
+/// even if nothing responds there yet, because the manager may be about to be restored.
 async fn wait_for_handshake(channels: &MemberChannels, address: String) -> Result<String, ApiError> {
     let end = Instant::now() + CONNECT_TIMEOUT;
     loop {

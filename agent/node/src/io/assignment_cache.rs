@@ -36,8 +36,8 @@ struct Record {
     index: u64,
     #[prost(message, required, tag = "4")]
     assignments: Assignments,
-    /// Whether `assignments.deny_list` has only the shards that differ from `deny-list.pb`. If so, an empty
-    /// shard means that the file's version of that shard has been removed from the list.
+    /// Whether `assignments.deny_list` holds only the shards that differ from those in `deny-list.pb`. If so,
+    /// an empty shard marks a removal: the shard is still in that file, but no longer in the deny list.
     #[prost(bool, tag = "5")]
     has_deny_file: bool,
 }
@@ -144,8 +144,9 @@ impl AssignmentCache {
         self.store_changes(desired, &mut DenyList::new())
     }
 
-    /// Like [`Self::store`], but rarely rewrites a long deny list. `deny_file` tracks the content of
-    /// `deny-list.pb` between calls. Pass an empty list if the content is unknown.
+    /// Like [`Self::store`], but rewrites `deny-list.pb` only when the shards that differ from it have grown
+    /// too large. `deny_file` tracks the content of that file between calls. Pass an empty list if the
+    /// content is unknown.
     ///
     /// # Errors
     /// When a file cannot be written.

@@ -13,7 +13,7 @@ use skep_network::core::proc_net_tcp::{Sockets, parse};
 /// When the tables cannot be read: the process is gone.
 pub async fn read_for_process(pid: i64) -> io::Result<Sockets> {
     let tcp = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await?;
-    // A kernel without IPv6 has no such table.
+    // `net/tcp6` does not exist if the kernel has no IPv6.
     let tcp6 = default_if_not_found(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
     Ok(parse(&tcp, &tcp6))
 }

@@ -16,8 +16,8 @@ impl InterfaceFile {
         InterfaceFile(state_dir.join("interfaces.json"))
     }
 
-    /// Returns an empty record if the file cannot be read. In that case, the node can follow an address
-    /// change only after the address has been recorded again.
+    /// Returns an empty record if the file cannot be read. In that case, the node cannot choose a replacement
+    /// for a lost address until it has recorded that address's interface again.
     pub fn load(&self) -> NicsByAddress {
         match checksummed_file::read(&self.0) {
             Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),

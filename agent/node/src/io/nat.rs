@@ -16,8 +16,8 @@ use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
 
-/// Detects NAT. Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects
-/// the local address.
+/// Detects one-to-one NAT. Returns `None` if an interface of this host has the data path address. As in
+/// Swarm, `--listen-addr` selects the local address behind the NAT.
 ///
 /// # Errors
 /// When the host has no route to the data path address.

@@ -45,7 +45,7 @@ async fn wait(engine: &Engine) {
         }
         std::future::pending().await
     };
-    // A timeout is the normal case.
+    // Wait until a standalone container is removed, or for `SWEEP_INTERVAL`. A timeout is not an error.
     let _elapsed = tokio::time::timeout(SWEEP_INTERVAL, destroyed).await.is_err();
 }
 

@@ -28,8 +28,8 @@ pub async fn run(
     }
     let node_id = desired.borrow().node_id.clone();
     let mut locals = driver.connected_endpoints();
-    // A new container does not count as stopped before its first start. That saves two Raft entries for each
-    // `docker run`.
+    // The attachments whose container may already have run. Only these are reported as stopped. Not reporting
+    // a new container before its first start saves two Raft entries for each `docker run`.
     let mut started: BTreeSet<AttachmentId> =
         desired.borrow().assignments.attachments.keys().cloned().collect();
     loop {
@@ -70,7 +70,8 @@ async fn report(client: &NodeClient, node_id: &NodeId, attachment: &AttachmentAs
         stopped: Some(stopped),
         ..UpdateAttachment::default()
     };
-    // Errors are normal here: `docker rm` removes the attachment at the same time.
+    // An error is only logged at debug level, because `docker rm` may be removing the attachment
+    // concurrently.
     if let Err(error) = client.update_attachment(request).await {
         tracing::debug!(error = %chain(&error), attachment = %attachment.id, stopped, "report a container's state");
     }

@@ -26,7 +26,7 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
     let mut description_rx = description.subscribe();
     let mut known_drivers = BTreeSet::new();
     loop {
-        // This task holds a sender, so the channel stays open.
+        // This wait cannot fail: this task holds a sender (`description`), so the channel stays open.
         if description_rx.wait_for(Option::is_some).await.is_err() {
             return;
         }
@@ -46,7 +46,7 @@ async fn watch_engine(
     description_rx: &mut watch::Receiver<Option<NodeDescription>>,
     known_drivers: &mut BTreeSet<String>,
 ) -> Result<(), EngineError> {
-    // The Engine is busy right after its start.
+    // Delay the first request, because the Engine is busy right after it starts.
     tokio::time::sleep(POLL_INTERVAL).await;
     // An Engine that has just started has not loaded any volume driver yet.
     known_drivers.clear();

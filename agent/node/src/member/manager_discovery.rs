@@ -74,7 +74,8 @@ pub async fn run(channels: Channels) {
 async fn wait_until_disconnected(channels: &Channels, delay: Duration) {
     let mut session = channels.session_status.clone();
     loop {
-        // `Member` keeps the channel open.
+        // The result is ignored: the wait fails only on a closed channel, and `Member` keeps the channel
+        // open.
         drop(session.wait_for(|session| session.manager.is_none()).await);
         sleep(delay).await;
         if session.borrow().manager.is_none() {
@@ -83,8 +84,9 @@ async fn wait_until_disconnected(channels: &Channels, delay: Duration) {
     }
 }
 
-/// Passes the session's manager addresses to this node's manager as peer hints. The list includes old
-/// addresses, because a manager may have moved back to one of them.
+/// Passes the manager addresses that the session knows to this node's own manager, as further addresses at
+/// which to look for its Raft peers. Old addresses are included, because a peer may have moved back to one of
+/// them.
 fn share_known_addresses(channels: &Channels) {
     let Some(manager) = channels.manager.borrow().clone() else {
         return;

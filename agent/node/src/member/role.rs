@@ -180,9 +180,10 @@ pub async fn run(mut setup: Setup) {
 }
 
 impl Setup {
-    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the time of the last
-    /// renewal by this process, and takes precedence over the system clock. Otherwise a clock that is months
-    /// ahead would trigger renewals constantly, and a clock that is months behind would never trigger one.
+    /// Returns the time until the certificate is due for renewal, or zero if it is due. `renewed` is when
+    /// this process last renewed the certificate. If it is set, the certificate's age is measured from it,
+    /// not by the system clock. A system clock that is months ahead would trigger renewals constantly, and
+    /// one that is months behind would never trigger any.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(claims) = self.channels.identity.borrow().claims() else {
             return Duration::ZERO;
@@ -254,8 +255,8 @@ impl Setup {
         if !is_better {
             return Err(RoleError::Expired);
         }
-        // Verify the new certificate before the caller stores it. A crash before then leaves the old
-        // certificate on disk.
+        // Verify the new certificate before the caller stores it. If the agent crashes during the
+        // verification, the old certificate is still on disk.
         self.channels
             .client
             .verify_identity(&renewed)
@@ -347,7 +348,8 @@ impl Setup {
         // leader.
         let own_address = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own_address);
-        // The leader's address may have changed too. Repeat this step if the list of addresses changes.
+        // The leader's address may change while this step runs. If this manager is a voter, end the step when
+        // the list of manager addresses changes, so that it is repeated with the new list.
         let mut managers_rx = self.channels.managers.clone();
         let addresses_changed = async {
             managers_rx

@@ -62,7 +62,7 @@ pub fn create(
     if etc_hosts::hostname_addresses(task, assignments).is_some() {
         files.push((HOSTS, String::new()));
     }
-    // The container's root owns the files, so that it can edit them.
+    // Make the container's root user the owner of the files, so that the container can edit them.
     let (uid, gid) = remap.to_host_ids(0, 0).unzip();
     let write = |(name, text): (&str, String)| {
         let path = dir.join(name);
@@ -111,8 +111,8 @@ pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignm
     let driver = network.driver();
     let path = dir.join(RESOLV_CONF);
     tokio::spawn(async move {
-        // If the wait fails, the link-local resolver stays. In that case, either the container has ended or
-        // `skep status` shows the error.
+        // If the wait fails, resolv.conf keeps pointing to the link-local resolver. The failure is not
+        // logged: either the container has ended, or `skep status` shows the error.
         if let Ok(Ok(())) = tokio::time::timeout(RESOLVER_TIMEOUT, driver.wait_for_resolver(address)).await
             && let Err(error) = blocking(move || if_found(use_loopback(&path)).on_file("update", &path)).await
         {

@@ -95,7 +95,8 @@ impl Repository {
         }
         let (closed, backend) = connect(storage, activity)?;
         let opened = closed.open(secret);
-        // The library reports a wrong master key in the same way as a damaged `config` file.
+        // `rustic_core` returns the same error for a wrong master key as for a damaged `config` file. So with
+        // a master key, every error counts as a wrong key, unless the storage itself has failed.
         let is_key = matches!(secret, Credentials::Masterkey(_));
         if let Err(error) = &opened
             && backend.failure.get().is_none()
@@ -158,7 +159,8 @@ impl Repository {
             snapshot.tags.add(format!("{VOLUME_TAG}{}", identity.encode()));
         }
         let mut options = BackupOptions::default();
-        // Size and timestamp do not reveal every change of a database file, so all files are read.
+        // Read all files, even those that look unchanged since the previous backup. Size and timestamp do not
+        // reveal every change of a database file.
         options.parent_opts.force = true;
         options.no_scan = true;
         let paths: Vec<PathBuf> = dirs.iter().map(|dir| backup_path(&dir.volume)).collect();
@@ -225,13 +227,14 @@ impl Repository {
         Ok(ids.len())
     }
 
-    /// Returns the damaged packs: those that the index lists, but that are missing or have the wrong size. If
-    /// there are any, the backend from now on lists only intact, indexed packs to `rustic_core`.
+    /// Returns the damaged pack files: those that are in the repository's index, but are missing or have the
+    /// wrong size. If there are any, the backend from now on shows `rustic_core` only the packs that are both
+    /// intact and indexed.
     ///
-    /// The library's checked index omits every pack that is not listed, so the next backup stores that pack's
-    /// data again. Truncated packs are hidden because they would make the index check fail. Packs without an
-    /// index entry are hidden because the check would add them to the index, although a prune would delete
-    /// them.
+    /// When the library checks the index, it drops every pack that the backend does not show. The next backup
+    /// therefore stores that pack's data again. Truncated packs are hidden because they would make the index
+    /// check fail. Packs without an index entry are hidden because the check would add them to the index,
+    /// although a prune would delete them.
     fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
         let backend = &self.backend;
         // Read the index before listing the packs. A concurrent backup writes its packs before its index, so

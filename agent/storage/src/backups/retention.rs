@@ -16,8 +16,8 @@ const KEEP_WITHIN: i64 = 2 * DAY;
 /// Maps a time to the number of its day, week or month.
 type Period = fn(i64) -> i64;
 
-/// How many daily, weekly and monthly backups are kept. The last backup of each period counts. Weeks begin on
-/// Monday, and 1 January 1970 was a Thursday.
+/// How many daily, weekly and monthly backups are kept. The last backup of each day, week or month is the one
+/// that is kept. The `+ 3` makes weeks begin on Monday, because day 0 (1 January 1970) was a Thursday.
 const RETENTION_POLICY: [(usize, Period); 3] = [
     (7, |at| at.div_euclid(DAY)),
     (4, |at| (at.div_euclid(DAY) + 3).div_euclid(7)),

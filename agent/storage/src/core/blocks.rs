@@ -98,7 +98,8 @@ impl BlockHashes {
         };
         let rest = (common_size % SPAN_SIZE) as usize;
         hashes.truncate(rest.div_ceil(BLOCK_SIZE));
-        // The block at the boundary was truncated, or extended with zeros.
+        // The block at the end of the shorter size was truncated or extended with zeros, so its hash is no
+        // longer known.
         if let Some(boundary) = hashes.get_mut(rest / BLOCK_SIZE).filter(|hash| **hash != HOLE) {
             *boundary = UNKNOWN;
         }

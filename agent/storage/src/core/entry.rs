@@ -103,7 +103,8 @@ pub fn number_files(tree: &Tree) -> Vec<usize> {
     let numbers = tree.values().map(|entry| {
         if entry.is_hard_linked() {
             let (number, kind) = *linked.entry(entry.stamp.inode).or_insert((count, &entry.kind));
-            // The kinds differ if the inode was reused during the scan.
+            // Reuse the number of an earlier path with this inode, unless the two differ in kind. They can
+            // differ if the file system reused the inode for a new file during the scan.
             if number < count && *kind == entry.kind {
                 return number;
             }

@@ -24,11 +24,11 @@ pub struct File {
     /// The source file's stamp (inode, size and timestamps) when it was last copied. While the source file
     /// keeps this stamp, both files have the same contents.
     pub synced_stamp: Option<Stamp>,
-    /// The source file whose writes the kernel traces, if any. The target's copy then differs from the source
-    /// file only in the parts that the trace reports as written.
+    /// The source file whose writes the kernel traces, if any. If this is set, the target's copy differs from
+    /// the source file only in the parts that the trace reports as written.
     pub tracked: Option<Inode>,
-    /// The time since which passes have read only the parts of the file that the kernel's write trace
-    /// reports, instead of the entire file. The clock is `io::tracer::now`.
+    /// When passes stopped reading the entire file. Since then, they have read only the parts that the
+    /// kernel's write trace reports. The clock is `io::tracer::now`.
     pub partly_read_since: Option<Duration>,
     /// The last values sent to the target: the hash of the attributes, and the access time. A write to the
     /// contents resets this field, because the write also updates the target's timestamps and can clear
@@ -133,8 +133,8 @@ impl Replica {
             .map(|(path, number)| (path.as_slice(), &self.files[*number]))
     }
 
-    /// Moves these names and their files to a new replica. `paths` must include all hard links of a file, or
-    /// none. The moved files leave empty slots in `files` until the next
+    /// Moves `paths` and their files to a new replica, and returns it. `paths` must include all hard links of
+    /// a file, or none. The moved files leave empty slots in `files` until the next
     /// [`sync_tree`](super::tree_diff::sync_tree).
     pub fn split_off(&mut self, paths: &BTreeSet<Vec<u8>>) -> Self {
         let mut subset = Self::default();

@@ -220,8 +220,8 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Rejects values that the kernel interprets as "leave unchanged": the largest id, and some out-of-range
-    /// values of nanoseconds.
+    /// Whether the attributes are in range. In particular, rejects values that the kernel interprets as
+    /// "leave unchanged": `u32::MAX` as owner or group, and certain nanosecond values above one second.
     fn is_valid(&self) -> bool {
         self.mode <= 0o7777
             && self.owner.max(self.group) < u32::MAX

@@ -51,15 +51,15 @@ pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
 /// The assumed max duration of a direct write or of a bypass (a change whose byte range the trace does not
 /// report).
 const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
-/// The max number of tracked direct writes without a reported end. Any further write marks the entire file as
-/// changed, which bounds memory use.
+/// The max number of direct writes that are tracked while their end has not been reported. This limit bounds
+/// memory use. Beyond it, a new direct write marks the entire file as changed.
 const MAX_UNFINISHED: usize = 1 << 16;
 /// A direct write larger than this marks the entire file as changed. One call writes at most 2 GiB
 /// (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
-/// The kernel reports a dirty folio slightly before a sync can find it. So a folio that was reported within
-/// this window before a sync may still be dirty after the sync.
+/// The kernel reports a dirty folio slightly before a sync can find it. So a folio that was reported less
+/// than this long before a sync may still be dirty after the sync.
 const SYNC_RACE_WINDOW: Duration = Duration::from_millis(100);
 
 /// A trace event. Inodes are identified without their device, so a file with the same number on another
@@ -108,8 +108,8 @@ pub fn parse(line: &str) -> Event {
             // The event's offset is the end of the transferred range. A negative result is an error.
             match (after(" offset ")?, after(" error "), after(" ret ")) {
                 (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
-                // The error is EAGAIN, so the program will retry the write. The empty range leaves the write
-                // marked as unfinished until then.
+                // Error -11 is `EAGAIN`, so the program will retry the write. The empty range leaves the
+                // write marked as unfinished until the retry.
                 _ if line.contains(" error -11 ") => Change::Ended(0..0),
                 _ => Change::Bypass,
             }
@@ -136,8 +136,8 @@ pub struct WriteLog {
 
 impl WriteLog {
     /// Creates an empty log. `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that
-    /// event, a direct write that began just before `now` is never reported. So for the first
-    /// `MAX_WRITE_DURATION`, a file that gets direct writes is read completely.
+    /// event, a direct write that began just before `now` is never reported. So on such a kernel, any direct
+    /// write during the log's first `MAX_WRITE_DURATION` marks the entire file as changed.
     pub fn new(now: Duration, has_end_events: bool) -> WriteLog {
         WriteLog {
             spans: BTreeMap::new(),

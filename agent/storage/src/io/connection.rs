@@ -79,7 +79,8 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Connect
                 Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| connection_error(&error)),
             },
         };
-        // The queues close after this line, so a thread that finds them closed can also read the error.
+        // Publish the error before the queues close, so that a thread that finds them closed can read the
+        // error.
         failure_tx.send_replace(Some(error));
     });
     let conn = Connection {
@@ -244,8 +245,8 @@ async fn read_frames(
         if length > 0 {
             let mut frame = vec![0; length];
             read_exact_with_timeout(&mut reader, &mut frame).await?;
-            // After the receiving side is dropped, messages are discarded until the peer closes the
-            // connection.
+            // The send fails once the queue's receiver is dropped. Messages are then discarded until the peer
+            // closes the connection.
             messages.send(wire::decode(&frame)?).await.unwrap_or_default();
         }
     }

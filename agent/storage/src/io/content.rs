@@ -78,8 +78,8 @@ impl Job<'_> {
 pub enum Chunk<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
-    /// A span with data. In a job from [`jobs_for_blocks`], unmarked blocks have the hash [`UNREAD`], and
-    /// their data is meaningless.
+    /// A span (group of 64 blocks) that contains data. A job from [`jobs_for_blocks`] reads only the blocks
+    /// in its bitmap. The other blocks have the hash [`UNREAD`], and their bytes in `data` are meaningless.
     Span {
         number: u64,
         data: &'a [u8],

@@ -116,7 +116,8 @@ impl<'a> Scanner<'a> {
             self.omitted.incomplete.push(path::split(path).0.to_vec());
         }
         let entry = found.and_then(read_entry);
-        // A missing root must not look like an empty directory.
+        // Other paths may vanish during the scan, but a missing root directory is an error. It must not look
+        // like an empty directory.
         let entry = if path.is_empty() {
             entry.map(Some)
         } else {

@@ -124,8 +124,8 @@ impl Watch {
             .iter()
             .map(|file| Ok(file.metadata()?.ino()))
             .collect::<io::Result<Vec<u64>>>()?;
-        // Write the page first to test an overwrite. Databases overwrite their pages, and the kernel may use
-        // a fast path for that.
+        // Write the page before tracing begins, so that the traced write overwrites existing data. Databases
+        // overwrite their pages, and the kernel may use a fast path for that.
         files[1].write_all_at(page, 0)?;
         self.set_inodes(&inodes)?;
         files.iter().try_for_each(|file| file.write_all_at(page, 0))?;
@@ -309,8 +309,8 @@ impl Tracer {
         self.filtered.is_some() && is_on()
     }
 
-    /// Detects whether another program has disabled the events. The next change of a watch enables them
-    /// again.
+    /// Detects whether another program has disabled the trace events, and if so, records that events were
+    /// lost. The events are enabled again when the kernel's inode filter is next updated.
     fn check_events(&mut self) {
         let is_on =
             |(event, _): &(PathBuf, _)| fs::read(event.join("enable")).is_ok_and(|text| text == b"1\n");

@@ -93,8 +93,8 @@ impl<'a> Target<'a> {
             }
             Body::Attributes(desired) => {
                 let handle = self.dir.resolve(path).map_err(self.dir.error("open", path))?;
-                // `ENOSPC` here does not mean a full disk: ext4 has only one block for a file's extended
-                // attributes.
+                // `ENOSPC` here does not mean a full disk. ext4 also returns it if a file's extended
+                // attributes do not fit into one block.
                 attributes::write(&handle, &desired)
                     .map_err(|(action, errno)| self.dir.error(action, path)(errno))
             }
@@ -112,7 +112,8 @@ impl<'a> Target<'a> {
                 .resolve(&path)
                 .and_then(|handle| fs::fsync(handle.open(OFlags::RDONLY)?))
             {
-                // The file was removed. Its directory is also in the set, so the removal is still synced.
+                // These errors mean that the file was removed. Its directory is also in `unsynced`, so the
+                // removal is still synced.
                 Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 // Symbolic links and special files cannot be synced individually.
                 Err(Errno::INVAL) => needs_all = true,

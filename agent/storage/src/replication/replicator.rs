@@ -57,18 +57,19 @@ impl Replicator {
         Ok(Self(runner))
     }
 
-    /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the
-    /// target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
+    /// Repeats passes as long as they get significantly shorter. Returns the statistics of the last pass, and
+    /// whether the data is unchanged since the target's newest recovery point. If it is unchanged, the round
+    /// needs no [`Replicator::capture`].
     pub async fn catch_up(&mut self) -> Result<(PassStats, bool), Error> {
         let pass = self.0.catch_up(SessionGroup::live_pass).await?;
         Ok((pass, self.0.run(|group, _| Ok(group.is_current)).await?))
     }
 
-    /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
-    /// inner result is an error.
+    /// Captures the changes since the previous pass. They form a recovery point if no program wrote during
+    /// the capture. If a program did write, the inner result is an error.
     ///
-    /// This normally reads the recently written data. If there is a lot of it and the file system supports
-    /// reflinks, this takes a reflink snapshot instead.
+    /// A capture normally reads the changed data. If a lot of data has changed and the file system supports
+    /// reflinks, it takes reflink snapshots of the files instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         let capture = |group: &mut SessionGroup, conn: &Connection| {
             conn.cork();

@@ -51,8 +51,8 @@ pub async fn unpack(location: &Path, at: i64, dirs: Vec<PathBuf>, options: Optio
     .await
 }
 
-/// Sends the directory with this number, as of the last recovery point at or before `at`, to
-/// [`receive`](crate::receive) on the source.
+/// Sends one of the replicated directories back to [`receive`](crate::receive) on the source. `number`
+/// selects the directory. Its contents are those of the last recovery point at or before `at`.
 pub async fn send_back(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     location: &Path,

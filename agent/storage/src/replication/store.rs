@@ -119,8 +119,8 @@ impl<'a> Store<'a> {
             Body::Attributes(attributes) => {
                 let (_, file) = self.index.find(&name)?;
                 let before = file.memory();
-                // The clone drops the decoded message's spare capacity, which can be large and which the
-                // memory estimate would miss.
+                // Clone the attributes to drop the spare capacity that decoding has allocated. That capacity
+                // can be large, and the memory estimate would miss it.
                 file.attributes = Some(attributes.clone());
                 let added = file.memory().saturating_sub(before);
                 self.account_memory(added)
@@ -297,8 +297,10 @@ impl<'a> Store<'a> {
     }
 
     /// Reserves disk space for a commit: for replaying the redo journal, and for the undo journal that the
-    /// history needs. If the undo journal does not fit, drops the history and returns `false`. Otherwise,
-    /// truncating a file that is larger than the free space would block replication forever.
+    /// history needs. If the undo journal does not fit, drops the history and returns `false`.
+    ///
+    /// Failing instead could block replication forever. For example, when a file is truncated, the undo
+    /// journal must hold the removed data, which may be larger than the free space.
     fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
         let replay_bytes = std::mem::take(&mut self.replay_bytes);
         match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
@@ -322,7 +324,8 @@ impl<'a> Store<'a> {
     /// Ends a session. A partially received first copy is kept, so the next session does not have to send it
     /// again.
     pub fn close(self) -> Result<(), Error> {
-        // Read the head from disk, because a failed commit may still have replaced it.
+        // Read the file `head` from disk instead of using `self.head`, because a commit may have replaced the
+        // file before it failed.
         let stored = self.layout.head()?;
         if stored.is_complete() {
             return remove(&self.layout.numbered("redo", stored.number + 1));
@@ -374,7 +377,8 @@ impl<'a> Store<'a> {
 }
 
 fn checked_range(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
-    // The kernel rejects an empty hole, and replaying a journal must not fail.
+    // Reject an empty range now. The kernel refuses to punch a hole of length 0, and replaying a journal must
+    // not fail.
     if length == 0 {
         return Err(Error::Protocol("it changes an empty part of its file"));
     }

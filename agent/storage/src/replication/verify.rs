@@ -15,8 +15,8 @@ use crate::io::content::{self, Chunk};
 use crate::io::root_dir::RootDir;
 use crate::io::threads;
 
-/// Reads all files in `location`, which contains the restored directory with this number. Fails with
-/// [`Error::Damaged`] if any checksum differs.
+/// Verifies the files in `location`, into which the replicated directory `number` was restored. Fails with
+/// [`Error::Damaged`] if a file's checksum differs from the one in `index`.
 pub fn verify(
     index: &Index,
     number: usize,

@@ -67,9 +67,11 @@ pub fn scan(
     })
 }
 
-/// Returns the unchanged paths that `sync_tree` needs in addition to the changed ones: other hard links of
-/// changed files, names that could collide with its temporary directory for renames, and directories whose
-/// timestamps may change on the target.
+/// Returns the unchanged paths that `sync_tree` needs in addition to the changed ones:
+///
+/// - other hard links of changed files;
+/// - names that could collide with the temporary directory that `sync_tree` uses for renames;
+/// - directories whose timestamps may change on the target.
 fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTreeSet<Vec<u8>> {
     let mut is_changed = vec![false; replica.files.len()];
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
@@ -108,8 +110,9 @@ pub fn barrier() -> Option<Time> {
     None
 }
 
-/// Whether all changes were made before the [`barrier`]. If so, the scan shows the directory as it was at the
-/// barrier, regardless of later writes. Timestamps in whole seconds cannot prove that.
+/// Whether every entry in `tree` last changed before the [`barrier`]. If so, the scan shows the directory as
+/// it was at the barrier, regardless of later writes. A ctime in whole seconds is too coarse to prove that,
+/// so it makes the result `false`.
 pub fn is_older(tree: &Tree, barrier: Time) -> bool {
     tree.values()
         .all(|entry| entry.stamp.changed.nanos != 0 && entry.stamp.changed <= barrier)

@@ -67,8 +67,8 @@ pub struct Session {
     location: PathBuf,
     options: Options,
     replica: Replica,
-    /// The replica's changed files, which a pass in [`Mode::Frozen`] has moved out of `replica`.
-    /// [`Session::send_snapshots`] sends their contents and moves them back.
+    /// The changed files, which a pass in [`Mode::Frozen`] has moved out of `replica`.
+    /// [`Session::send_snapshots`] sends their contents, and moves the files back into `replica`.
     delta: Replica,
     /// The directories whose contents may be missing from the replica, regardless of their timestamps.
     incomplete: Vec<Vec<u8>>,
@@ -187,7 +187,8 @@ impl Session {
     fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
         // A second scan at the end of this pass detects writes that happened after the first scan. A pass in
-        // `Mode::Frozen` may skip it. The last pass of a move must not, because such writes would be lost.
+        // `Mode::Frozen` may skip the second scan. The last pass of a move must run it, because an undetected
+        // write would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =

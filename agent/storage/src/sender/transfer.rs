@@ -148,9 +148,9 @@ impl Transfer<'_> {
         let size = entry.stamp.size;
         let watched = self.changes.get(&inode.number);
         let was_tracked = file.tracked == Some(inode);
-        // A pass while the programs are stopped or frozen (`is_last`) does not sync, so it must not start
-        // relying on the trace. Pages that were dirty before tracing began stay dirty, and the kernel does
-        // not report further writes to a dirty page.
+        // A pass that runs while the programs are stopped or frozen (`is_last`) does not sync the file
+        // system, so it must not start relying on the trace for a file. Without a sync, pages that were dirty
+        // before tracing began stay dirty, and the kernel does not report further writes to a dirty page.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);

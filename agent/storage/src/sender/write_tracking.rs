@@ -23,8 +23,8 @@ pub struct WriteTracker {
 }
 
 impl WriteTracker {
-    /// Whether an extra scan is needed first, so that the large files are already watched when the next pass
-    /// reads them.
+    /// Whether the directory must be scanned before the next pass, to select the large files to trace. That
+    /// way, the kernel already traces those files when the pass reads them.
     pub fn needs_scan(&self, dir: &RootDir) -> bool {
         self.inodes.is_none() && dir.can_be_traced()
     }

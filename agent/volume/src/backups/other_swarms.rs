@@ -13,9 +13,12 @@ use skep_storage::backups::Backup;
 /// The value of `--recover` that takes over nothing.
 pub const NONE: &str = "none";
 
-/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each record refers
-/// to the volume's newest backup, and the most recently saved volume comes first. `backups` must be sorted
-/// oldest first. Backups with a future timestamp are ignored, because they would always be the newest.
+/// Returns the volumes in the repository that this swarm does not know, grouped by the id of the swarm that
+/// saved them. Within a group, the most recently saved volume comes first. Each `VolumeRecord` refers to its
+/// volume's newest backup.
+///
+/// `backups` must be sorted oldest first. Backups with a future timestamp are ignored, because they would
+/// always be the newest.
 fn unknown_volumes<'a>(
     state: &ClusterState,
     backups: &'a [Backup],
@@ -107,7 +110,8 @@ pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -
         if state.volumes.contains_key(&volume.id) {
             return Some(format!("{name} of {}: backup {id}, {age} old", volume.hostname));
         }
-        // A volume that was removed and recreated is superseded by the newer one.
+        // This volume is not in the swarm's state. Look for a volume that has superseded it, as happens when
+        // a volume is removed and recreated.
         let successor = lookup::successor(state, volume)?;
         let is_imported = volumes.iter().any(|other| other.id == successor.id);
         (!is_imported).then(|| {

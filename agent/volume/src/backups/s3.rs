@@ -154,7 +154,8 @@ impl S3 {
     fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
         let is_transient =
             |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
-        // `Err` triggers a retry. It wraps the attempt's result, which is returned after the last attempt.
+        // An `Err` from this closure triggers a retry. The `Err` wraps the attempt's whole result, so that
+        // the last result can be returned if all attempts fail.
         let attempt = || match self.runtime.block_on(self.send(request)) {
             Ok(response) if !is_transient(&response.0) => Ok(response),
             failure => Err(failure),

@@ -56,8 +56,8 @@ async fn configure(
         let current = desired.borrow_and_update().clone();
         log_once(&mut last_error, host.update(&current, &mut config).await.err());
         has_leases.send_replace(!config.leases.is_empty());
-        // Keep polling while this node holds a lease, because a new lease enters the config only once its
-        // volumes exist.
+        // Keep polling while this node holds a lease. A new lease is added to the watchdog's config only once
+        // its volumes exist, so the update may have to be repeated.
         let may_be_waiting = current
             .assignments
             .leases

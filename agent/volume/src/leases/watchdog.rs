@@ -149,9 +149,9 @@ impl<H: Host> Watchdog<'_, H> {
         }
     }
 
-    /// Stores the freezer files of a lease's containers. While the lease's tasks must not run, files are only
-    /// added, because a container that dropped out of the list would be thawed. That could otherwise happen
-    /// when a user pauses a container, because `found` omits paused containers.
+    /// Updates the list of cgroup freezer files for a lease's containers. While the lease's tasks must not
+    /// run, no file is removed from the list, because its container would then be thawed. This matters when a
+    /// user pauses a container, because `found` omits paused containers.
     fn update_freezer_files(&self, id: &LeaseId, mut found: Vec<PathBuf>, now: Duration) {
         let clients = self.clients.borrow();
         let mut freezer_files = self.freezer_files.borrow_mut();
@@ -254,7 +254,8 @@ impl<H: Host> Watchdog<'_, H> {
         for freezer_file in &state.frozen - &frozen {
             if let Err(error) = freezer::set_frozen(&freezer_file, false) {
                 results.push(Err(error));
-                // The container is still frozen, so the next tick tries again.
+                // Thawing failed. Keep the container in the frozen set, so that the next tick tries to thaw
+                // it again.
                 frozen.insert(freezer_file);
             }
         }

@@ -249,8 +249,8 @@ impl Store {
         Ok(marked == assignment.volumes.len())
     }
 
-    /// Installs the received copies. All completion markers are written before the first rename, so
-    /// [`Store::has_all`] is true from then on.
+    /// Renames the received copies into place. Before the first rename, writes a marker file for each copy to
+    /// record that it is complete. [`Store::has_all`] is therefore true before any copy is in place.
     pub async fn install(&self, assignment: &MoveAssignment) -> Result<(), VolumeError> {
         let all_paths = self.all_paths(assignment).await?;
         if all_paths.len() < assignment.volumes.len() {

@@ -61,8 +61,8 @@ async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, Volu
 }
 
 fn add_disk(inventory: &mut Inventory, name: &str, dir: &Path) -> Result<(), VolumeError> {
-    // This fails if the path is not a directory, or is behind a symlink. `inspect_volume` reports that as a
-    // failed precondition.
+    // `disk_space` fails if the path is not a directory, or is behind a symlink. The error is ignored here,
+    // because `inspect_volume` reports both cases as a failed precondition.
     if let Ok(disk_space) = skep_storage::disk_space(nearest_existing(dir)) {
         let disk = device_id(dir)?;
         inventory.disks.insert(name.to_string(), disk);

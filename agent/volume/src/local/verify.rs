@@ -22,7 +22,7 @@ pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, File
     };
     let name = name.to_string();
     let read = move || {
-        // A bind mount of a single file also counts as external.
+        // A volume is external if its data is not on this node, or if it is a bind mount of a single file.
         if !found.is_local || found.live.is_file() {
             return Ok(DiskState {
                 is_external: true,

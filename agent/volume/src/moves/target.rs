@@ -73,8 +73,8 @@ async fn receive_and_install(
             receive_all(host, connections, volumes.len()).await?;
         }
     }
-    // Install only once this node has seen the `Sending` phase. The source may see that phase first, and
-    // finish its last pass before the updated assignment arrives here.
+    // Install the copies only once this node has seen the `Sending` phase. The source may see that phase
+    // first, and finish its last pass before the updated assignment arrives here.
     until(assignment, |assignment| assignment.phase() == MovePhase::Sending).await;
     with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);

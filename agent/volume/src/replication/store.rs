@@ -50,7 +50,7 @@ impl StandbyStore {
     pub async fn load_state(&self, id: &ReplicationId) -> Result<StandbyStatus, VolumeError> {
         let location = self.root().await?.join(id.as_str()).join("copy");
         match in_place(|| read_status(&location)) {
-            // The next session starts the replication from scratch.
+            // A damaged copy counts as empty, because the next session starts the replication from scratch.
             Err(skep_storage::Error::Damaged(_)) => Ok(StandbyStatus::default()),
             other => Ok(other?),
         }
@@ -178,7 +178,7 @@ fn is_abandoned(dir: &Path, generation: u64) -> bool {
     // The modification time of `copy/` shows the last replication round, because each round replaces a file
     // in it.
     match if_found(fs::metadata(dir.join("copy")).and_then(|found| found.modified())) {
-        // A removal was interrupted.
+        // `copy/` is missing, so an earlier removal of this standby was interrupted.
         Ok(None) => true,
         Ok(Some(changed)) => {
             let stored = fs::read_to_string(dir.join("generation"));

@@ -49,8 +49,8 @@ pub struct FailoverProposal {
 
 #[derive(Serialize, Deserialize)]
 pub struct NearestRecoveryPoint {
-    /// The time to restore to. The standby node uses its last recovery point at or before this time, which
-    /// the managers may not know yet.
+    /// The time to restore to. The standby node uses its last recovery point at or before this time. The
+    /// managers may not know of that recovery point yet.
     pub recovery_point: RecoveryPoint,
     /// The newest matching recovery point that the managers know of.
     pub known_at: Timestamp,
@@ -248,8 +248,9 @@ pub(crate) fn nearest_recovery_point(
         (is_nearest && state.may_run(&replication.to)).then(|| NearestRecoveryPoint {
             recovery_point: RecoveryPoint {
                 replication_id: replication.id.clone(),
-                // Never go below `found`. It is a time by the source's clock, and can be later than
-                // `newest_at`, which the managers cap at their own clock.
+                // The time must not be earlier than the recovery point `found`. `found` can be later than
+                // `newest_at`: it comes from the source's clock, while the managers cap `newest_at` at their
+                // own clock.
                 at: at.min(newest_at).max(found),
             },
             known_at: found,

@@ -130,7 +130,7 @@ async fn accept(
             stream = direct => Incoming::Direct(stream),
             request = requests.recv() => match request {
                 Ok(request) => Incoming::Relayed(request),
-                // The source connects again if its request was lost.
+                // Relay requests were lost. That is harmless, because their sources connect again.
                 Err(_) => continue,
             },
         };

@@ -24,8 +24,8 @@ impl fmt::Display for Source {
 }
 
 impl Source {
-    /// Returns the client's /24 or /48. A single owner often controls that whole network, and an IPv6 /48
-    /// contains 65,536 clients.
+    /// Returns the network that contains the client: a /24 for IPv4, or a /48 for IPv6. A single owner often
+    /// controls that whole network, and an IPv6 /48 contains 65,536 clients.
     #[must_use]
     pub fn network(self) -> Source {
         Source(match self.0 {

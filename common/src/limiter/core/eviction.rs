@@ -20,10 +20,10 @@ pub struct Limits {
     pub max_total: usize,
     /// The maximum number of entries per client.
     pub max_per_client: usize,
-    /// How long a new entry is protected from eviction. During this time, the entry can be evicted only in
-    /// favor of a client that has fewer entries than the entry's owner. Any other client's new entry is
-    /// rejected instead. Without this protection, a client that sends queries too fast would evict its own
-    /// queries before they are answered.
+    /// How long a new entry is protected from eviction. During this time, the entry can be evicted only to
+    /// admit a client that has fewer entries than the entry's owner. If the arriving client has at least as
+    /// many, its own entry is rejected instead. Without this protection, a client that sends queries too fast
+    /// would evict its own queries before they are answered.
     pub grace: Duration,
 }
 

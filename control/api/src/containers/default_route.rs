@@ -1,7 +1,7 @@
 //! Keeps a standalone container's default route and published ports on its node-local network, as in Swarm.
-//! Docker sorts the container's networks by name, and uses the first one with a gateway for both. This module
-//! therefore sets a driver option that gives the overlay endpoints no gateway. Docker stores the option with
-//! the container, and passes it to Skep's driver at every start.
+//! Docker puts the default route and the ports on the container's first network, by name, that has a gateway.
+//! This module therefore sets a driver option that gives the overlay endpoints no gateway. Docker stores the
+//! option with the container, and passes it to Skep's driver at every start.
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};
@@ -37,8 +37,8 @@ pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value)
     Ok(false)
 }
 
-/// Sets the driver option that gives the endpoint no gateway. Options of a wrong type are left for the Engine
-/// to reject.
+/// Sets the driver option that gives the endpoint no gateway. If the endpoint's options have the wrong JSON
+/// type, they stay unchanged, and the Engine rejects them.
 pub fn omit_gateway(endpoint: &mut Value) {
     let options = &mut endpoint["DriverOpts"];
     if options.is_null() || options.is_object() {

@@ -30,7 +30,7 @@ pub async fn list_filtered(api: &Api, mut call: ApiRequest, query: &Query) -> Ap
     if are_tasks {
         filters.add("label", TASK_LABEL);
     } else if let Some(count) = query.get("limit").parse().ok().filter(|count| *count > 0) {
-        // With a limit, Docker also lists stopped containers.
+        // Docker also lists stopped containers when the request has a `limit`.
         limit = Some(count);
         query.remove("limit");
         query.set("all", "1".to_string());

@@ -144,8 +144,8 @@ pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
     requests
 }
 
-/// Returns the label `skep.network.sources`. `config` is a create body, or `Config` of an inspected
-/// container.
+/// Returns the container's label `skep.network.sources`: the additional source addresses that it may use.
+/// `config` is the body of a create request, or the field `Config` of an inspected container.
 pub fn sources(config: &Value) -> Option<String> {
     config["Labels"][container_routers::LABEL]
         .as_str()
@@ -178,8 +178,8 @@ fn links(list: &Value) -> BTreeMap<String, String> {
     list.as_array().into_iter().flatten().filter_map(parse).collect()
 }
 
-/// The names that a container has on all its networks. `config` is a create body, or `Config` of an inspected
-/// container.
+/// The names that a container has on all its networks. `config` is the body of a create request, or the field
+/// `Config` of an inspected container.
 pub fn names(name: &str, config: &Value) -> Vec<String> {
     let hostname = config["Hostname"].as_str().unwrap_or("");
     let mut names = vec![name.to_string(), hostname.to_string()];
@@ -219,8 +219,9 @@ pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
     }
 }
 
-/// Removes the endpoints from a create body and returns them. Only the endpoint of `NetworkMode` stays,
-/// because Engines below API 1.44 accept a single endpoint.
+/// Removes all endpoints but one from a create body, and returns the removed ones. Engines below API 1.44
+/// accept only one endpoint in a create request. Keeps the endpoint of `NetworkMode`, or else the first
+/// endpoint.
 pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Value)> {
     let given = body.pointer("/NetworkingConfig/EndpointsConfig");
     if given

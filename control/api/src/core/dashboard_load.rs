@@ -13,8 +13,8 @@ use super::dashboard_objects::{Objects, encode_objects, push_changes};
 type Measurements = BTreeMap<NodeId, NodeUsageStats>;
 
 const NANOS_PER_SECOND: f64 = 1e9;
-/// The significant bits to which values are rounded. `COARSE_BITS` gives a precision of about 1%, for memory
-/// and rates. `FINE_BITS` gives about 0.1%, for disk usage.
+/// The number of significant bits that rounding keeps. `COARSE_BITS` gives a precision of about 1%, for
+/// memory and rates. `FINE_BITS` gives about 0.1%, for disk usage.
 const COARSE_BITS: u32 = 7;
 const FINE_BITS: u32 = 10;
 
@@ -44,8 +44,8 @@ pub fn load(before: &Measurements, current: &Measurements, previous: Option<&Loa
     }
 }
 
-/// Encodes the changes from `old` to `new`. An event is sent even if nothing changed, because each one
-/// extends the dashboard's charts.
+/// Encodes the changes from `old` to `new` as an event. Returns an event even if nothing changed, because
+/// every event extends the dashboard's charts.
 pub fn delta_event(old: &Load, new: &Load) -> String {
     let mut text = String::from("{");
     push_changes(&mut text, "nodes", &old.nodes, &new.nodes);

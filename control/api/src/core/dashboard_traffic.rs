@@ -14,8 +14,8 @@ const MAX_EDGES: usize = 2000;
 /// A pair of services is removed after this many ticks (seconds) without a packet. The delay keeps pairs with
 /// occasional traffic from flickering in the UI.
 const MAX_IDLE_TICKS: u32 = 3;
-/// The significant bits to which reported values are rounded. Adjacent rounded values differ by about a
-/// tenth.
+/// The number of significant bits that rounding keeps in the reported values. Adjacent rounded values differ
+/// by about a tenth.
 const SIGNIFICANT_BITS: u32 = 3;
 
 /// The traffic between pairs of services in the last few seconds.

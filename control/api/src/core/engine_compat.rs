@@ -50,8 +50,8 @@ fn too_old(what: &str, since: ApiVersion, engine: ApiVersion) -> Option<String> 
     (engine < since).then(text)
 }
 
-/// Whether the client expects a behavior that was added in API version `since`, but the Engine is older than
-/// that.
+/// Whether Skep must emulate a behavior that was added in API version `since`. That is the case if the client
+/// expects the behavior, but the Engine's version is below `since`.
 pub fn needs_emulation(client: Option<ApiVersion>, engine: ApiVersion, since: ApiVersion) -> bool {
     client.is_none_or(|client| client >= since) && engine < since
 }
@@ -61,8 +61,8 @@ pub fn with_check_duplicate(body: &[u8]) -> Option<Vec<u8>> {
     with_member(body, "CheckDuplicate", Value::Bool(true))
 }
 
-/// Copies the MAC address of a new container's first endpoint to the container itself, where older Engines
-/// expect it.
+/// In a create body, copies the MAC address from the endpoint of `NetworkMode` to the container's own field
+/// `MacAddress`. Older Engines expect the address there.
 pub fn move_mac_address(body: &mut Value) {
     let none = Map::new();
     let mode = body.pointer("/HostConfig/NetworkMode").and_then(Value::as_str);

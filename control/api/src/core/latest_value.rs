@@ -47,7 +47,7 @@ impl<T> Latest<T> {
 
     /// Returns the event that updates a reader from the value `seen` to the current value, or `None` if there
     /// is nothing to send. If the reader has missed several versions, the function `event` encodes the
-    /// difference. For a new reader, `seen` must be the initial value.
+    /// difference. A new reader must pass the initial value of this `Latest` as `seen`.
     pub fn event_since(&self, seen: &Arc<T>, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Bytes> {
         let (before, step) = self.previous.as_ref()?;
         if Arc::ptr_eq(seen, &self.current) {

@@ -51,7 +51,7 @@ pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
 /// Decides where the image of `spec` comes from.
 ///
 /// # Errors
-/// Fails if the label requests a local image, but the image name is not a tag.
+/// Fails if the service's labels request a local image, but the image name is not a tag.
 pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, String> {
     let name = &spec.task.container.image;
     let label = labels::flag(&spec.labels, LABEL);
@@ -74,9 +74,9 @@ pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Resu
 
 /// Whether the service keeps its current image, although the tag may point to a newer build.
 ///
-/// A request does not show whether the user passed `--image` with the same tag. So an [`Origin::Update`] that
-/// changes nothing is treated as a request for the new build, and so is `--force`. Other edits must not
-/// deploy a new build as a side effect.
+/// A request does not show whether the user passed `--image` with the same tag. Two kinds of request are
+/// therefore taken to ask for the newer build: an [`Origin::Update`] that changes nothing, and an update with
+/// `--force`. Other edits must not deploy a new build as a side effect.
 fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let [new, stored] = [spec, &old.spec].map(|spec| {
         let mut spec = spec.clone();
@@ -90,7 +90,8 @@ fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
         }
         spec
     });
-    // Deploying an unchanged stack after a migration from Docker Swarm must replace no task.
+    // After a migration from Docker Swarm, deploying the unchanged stack must not replace any task. An
+    // imported service therefore keeps its image if its task spec is unchanged.
     let is_imported = old.import.is_some() && old.spec.task.container.local_image.is_none();
     let is_other_edit = origin == Origin::Edit || (origin == Origin::Update && new != stored);
     (is_other_edit && new.task.force_update == stored.task.force_update)

@@ -14,8 +14,8 @@ use super::dto::network::driver_name;
 pub struct LocalNetworks {
     /// Engine network id -> swarm network id.
     to_swarm: Arc<BTreeMap<String, NetworkId>>,
-    /// The overlays by swarm network id. A manager has all of the swarm's networks; a worker has only those
-    /// that it hosts.
+    /// The overlays by swarm network id. On a manager, these are all of the swarm's networks. On a worker,
+    /// they are only the networks that are in use on that node.
     overlays: BTreeMap<NetworkId, NetworkAssignment>,
 }
 
@@ -84,8 +84,8 @@ impl LocalNetworks {
         if let Some(mode) = container.pointer_mut("/HostConfig/NetworkMode")
             && let Some(swarm_id) = mode.as_str().and_then(|mode| self.swarm_id(mode))
         {
-            // Show the network's name, because users specify it by name, and Docker shows the name for Swarm
-            // networks.
+            // Put the network's name in `NetworkMode`, not its id. Users specify a network by name, and
+            // Docker shows the name for Swarm networks too.
             let name = self
                 .overlays
                 .get(swarm_id)

@@ -20,8 +20,8 @@ pub const SYSTEM_ERROR: u8 = 3;
 const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of a buffered incomplete line. Without a limit, a worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// The max amount by which log timestamps can be out of order, in nanoseconds. Reordering happens because
-/// stdout and stderr race. A larger backward step means that the clock was set back.
+/// The max amount by which log timestamps can be out of order, in nanoseconds. Lines get out of order because
+/// stdout and stderr race. If a timestamp goes back by more than this amount, the clock was set back.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -117,8 +117,8 @@ impl Rewriter {
     /// Buffers a chunk, and returns the output for the lines that are now complete.
     pub fn push(&mut self, chunk: &[u8]) -> Vec<u8> {
         if self.format.tty && !self.format.engine_timestamps && self.format.details.is_empty() {
-            // The lines need no changes, so do not wait for a complete line. A terminal's prompt has no
-            // newline, and would be held back.
+            // The lines need no rewriting, so pass the chunk on without waiting for a newline. Waiting would
+            // hold back a terminal's prompt, which has no newline.
             return chunk.to_vec();
         }
         self.buffer.extend_from_slice(chunk);
@@ -151,8 +151,8 @@ impl Rewriter {
         out
     }
 
-    /// Prepares for a new stream that starts at the last line read. Returns the `since` parameter for the
-    /// Engine, or `None` if no line with a timestamp has been read yet.
+    /// Prepares for reopening the Engine's log stream at the last line that was read. Returns the `since`
+    /// parameter for the new request, or `None` if no line with a timestamp has been read yet.
     pub fn resume(&mut self) -> Option<String> {
         self.buffer.clear();
         self.cursor.repeated = self.cursor.lines;

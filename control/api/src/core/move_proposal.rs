@@ -56,8 +56,8 @@ pub fn failed_precondition(users: &VolumeUsers, inventory: &Inventory, volume: &
     }
 }
 
-/// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
-/// Leaves out the old data that earlier moves have retained.
+/// Returns the volumes that `skep volume move --from` moves: those that tasks use, and all other named
+/// volumes with data. Leaves out the volumes in which earlier moves have kept old data.
 pub fn all_volumes(users: &VolumeUsers, inventory: &Inventory) -> Vec<String> {
     let info = inventory.volumes.iter();
     let unused = info.filter(|(name, info)| !is_anonymous(name) && !info.is_empty && !info.is_retained);
@@ -120,8 +120,8 @@ fn choose_target(
     placed: &[(MoveGroup, NodeId)],
     targets: &mut [Target],
 ) -> Result<ProposedMove, String> {
-    // Volumes without a service may belong to a stack that will be deployed again, so they all go to the same
-    // target.
+    // Send all volumes that no service uses to the same target. They may belong to one stack that will be
+    // deployed again.
     let idle = placed.iter().find(|(other, _)| other.services().is_empty());
     let idle = idle
         .filter(|_| group.services().is_empty())

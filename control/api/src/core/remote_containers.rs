@@ -82,7 +82,7 @@ pub fn forward_target<'a>(
         return Some(task).filter(runs).ok_or_else(stopped);
     };
     let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
-    // Deterministic, so the same task is chosen for as long as it runs.
+    // The choice is deterministic, so the same task is chosen for as long as it runs.
     let best = tasks.filter(runs).min_by_key(|task| {
         (
             !should_run(task),
@@ -125,8 +125,8 @@ pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     )
 }
 
-/// Whether a manager may send this request to another node. Covers the requests about that node itself, its
-/// volumes, and its copies of local images.
+/// Whether this is one of the requests that a manager may send to another node without naming a container.
+/// These requests concern the node itself, its volumes, and its copies of local images.
 pub fn is_node_request(method: &str, path: &[&str]) -> bool {
     matches!(
         (method, path),

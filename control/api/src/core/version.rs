@@ -7,8 +7,8 @@ use std::fmt;
 pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
 /// The newest API version whose request and response formats Skep knows.
 pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
-/// The lowest version to advertise. Versions 29.0 to 29.2 of the docker CLI reject servers that advertise a
-/// lower one.
+/// The lowest API version that Skep advertises. Releases 29.0 to 29.2 of the docker CLI reject a server that
+/// advertises a lower API version.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
 
 /// An API version of the form `major.minor`.
@@ -39,7 +39,7 @@ impl fmt::Display for ApiVersion {
     }
 }
 
-/// A version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The texts are those of moby
+/// The error for an API version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The messages are from moby
 /// daemon/server/middleware/version.go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfRange {

@@ -153,7 +153,8 @@ impl Engine {
 
     /// Inspects a container by client-supplied name or id. Returns the Engine's status and body.
     pub async fn inspect_container(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
-        // The Engine itself shows names with a slash in front (moby daemon/names.go).
+        // Accept a leading slash, because the Engine itself shows container names with one (moby
+        // daemon/names.go).
         let name = reference.strip_prefix('/').unwrap_or(reference);
         match encode_name(name) {
             Some(name) => self.get(&format!("/containers/{name}/json")).await,
@@ -174,8 +175,8 @@ impl Engine {
         self.version_cache.lock().range
     }
 
-    /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed
-    /// in the background.
+    /// Returns the range of API versions that the Engine supports. Waits for the Engine only if no range is
+    /// cached. A stale range is refreshed in the background.
     pub async fn version_range(&self) -> Result<EngineRange, EngineError> {
         let VersionCache { requested_at, range } = *self.version_cache.lock();
         let Some(range) = range else {

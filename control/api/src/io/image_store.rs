@@ -1,5 +1,6 @@
 //! Finds, tags, exports, imports and removes the local images in this node's Docker Engine. Sets the timeouts
-//! of a transfer. A *reference* is a [`skep_model::LocalImage::reference`].
+//! of a transfer. A *reference* is the name under which nodes store an image, `skep.local/NAME:DIGEST`
+//! ([`skep_model::LocalImage::reference`]).
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, Read, Write};
@@ -126,8 +127,8 @@ impl ImageStore {
             .map(drop)
     }
 
-    /// Creates a container that never runs, so that pruning treats the image as in use. Returns the
-    /// container's id.
+    /// Protects the image from pruning, by creating a container that uses the image but never runs. Returns
+    /// the container's id.
     pub(crate) async fn hold(&self, reference: &str) -> Result<Option<String>, ApiError> {
         let body =
             json!({"Image": reference, "Entrypoint": ["/none"], "HostConfig": {"NetworkMode": "none"}});
@@ -180,9 +181,9 @@ impl ImageStore {
         let reader = ChannelReader(received, Bytes::new());
         let writer = BufWriter::with_capacity(CHUNK_SIZE, ChannelWriter(output.clone()));
         let name = reference.to_string();
-        // This future holds `output`, so the Engine sees no end of the archive until the future returns. If
-        // the transfer fails, the caller therefore gets the transfer's error, and not the Engine's complaint
-        // about a truncated archive.
+        // This future holds the sender `output`, so the Engine does not see the end of the archive before the
+        // future returns. If the transfer fails, the caller therefore gets the transfer's error, and not the
+        // Engine's complaint about a truncated archive.
         let feed = async move {
             let rewriting = blocking(move || rewrite(reader, writer, &name));
             let (received, rewritten) = tokio::join!(receive(archive, input), rewriting);

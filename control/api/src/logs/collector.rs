@@ -58,7 +58,7 @@ impl LogCollector {
         let mut failures = BTreeSet::new();
         let mut logs = JoinSet::new();
         for task in self.selector.tasks(&state) {
-            // Swarm omits tasks that are not running yet.
+            // Like Swarm, omit a service's tasks that are not running yet.
             let has_log = task.status.container.is_some()
                 && (is_single_task || task.status.state() >= TaskState::Running);
             if !task.node_id.is_empty() && has_log {

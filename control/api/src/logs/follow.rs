@@ -101,8 +101,8 @@ impl Follower {
         }
     }
 
-    /// Updates the query so that the next stream resumes where the last one ended. Returns whether the last
-    /// stream had lines or stayed open for a while.
+    /// Updates the query so that the next log stream resumes where the previous one ended. Returns whether
+    /// the previous stream delivered new lines, or stayed open longer than `OUTAGE_GRACE_PERIOD`.
     fn advance(&mut self) -> bool {
         let has_lasted = self
             .opened
@@ -123,8 +123,8 @@ impl Follower {
         let log = self.log.get_or_insert_with(|| {
             let mut log = Rewriter::new(self.collector.log_format(task, true));
             if self.query.get("tail").parse::<u64>().is_ok() {
-                // With `--tail`, resume from now if the stream breaks before its first line. Otherwise the
-                // client would get the full log.
+                // With `--tail`, record the current time as the point from which to resume, in case the
+                // stream breaks before its first line. Otherwise the client would get the full log.
                 log.start_at(now());
             }
             log

@@ -53,8 +53,9 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     if default_route::has_local_gateway(api, None, &container["NetworkSettings"]["Networks"]).await? {
         default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
-    // Create the new attachment before removing the old one. With no attachment at all, the node would remove
-    // the local network, which the container's `NetworkMode` still refers to.
+    // If the stopped container is already attached, create the new attachment before removing the old one.
+    // With no attachment at all, the node would remove the overlay's local network, which the container's
+    // `NetworkMode` still refers to.
     let names = container_request::names(&container_name, &container["Config"]);
     let mut granted = containers::attach(api, request.clone(), &names).await;
     if is_attached {
@@ -75,8 +76,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
 }
 
 /// Detaches a stopped container from an overlay before it is connected again. Otherwise the Engine would keep
-/// the endpoint's old settings. The Engine replaces those settings on a second connect only for Swarm
-/// networks, and it sees Skep's overlays as local networks.
+/// the endpoint's old settings: a second connect replaces them only on Swarm networks, and to the Engine,
+/// Skep's overlays are local networks.
 async fn detach_stopped(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = known_networks(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");

@@ -36,8 +36,8 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         Some(overlay) if allows_swarm_scope => {
             return ok(&inspect_overlay(api, &local_networks, overlay, options).await);
         }
-        // The client requested another scope. Skip the Engine, because it would reveal the overlay's
-        // local network.
+        // The reference names an overlay, but the client asked for a scope other than `swarm`. Do not ask the
+        // Engine, because it would reveal the local network that represents the overlay.
         Some(_) => {
             let message = format!("network {reference} not found");
             return Err(api_error(StatusCode::NOT_FOUND, message));

@@ -84,7 +84,7 @@ fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &
         from: from.map_or_else(|| tunnel.manager_id.clone(), |peer| peer.hostname.clone()),
         uid: tunnel.uid,
         request: action.join("/"),
-        // Leave out the command, because the Engine's own event includes it.
+        // Leave out the command of a `docker exec`, because the Engine's own event includes it.
         command: String::new(),
     };
     api.events.publish(access.event(now()));

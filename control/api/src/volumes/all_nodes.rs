@@ -181,8 +181,10 @@ impl<'a> NodeClient<'a> {
     }
 
     /// Returns the only node that has a volume of this name. Fails if several nodes have one, or if a node
-    /// did not respond and so might have one. `retained` is set if the volume is old data that a failover
-    /// kept on that node. No other node has such a volume, so unresponsive nodes do not matter then.
+    /// did not respond and so might have one.
+    ///
+    /// If the volume holds old data that a failover kept, `retained` is the node that kept it. No other node
+    /// has that volume, so nodes that did not respond are ignored in this case.
     async fn only_location(&self, name: &str, retained: Option<&NodeId>) -> Result<&'a Node, ApiError> {
         let (found, unreachable) = self.locations(name).await?;
         let names: Vec<&str> = found.iter().map(|(node, _)| node_name(node)).collect();
@@ -221,8 +223,8 @@ impl<'a> NodeClient<'a> {
         let requests = members.map(|node| async move {
             let response = match node.state() {
                 NodeState::Ready => {
-                    // Add a shorter timeout. `Self::request` waits minutes for the local Engine, and only the
-                    // removal of a volume needs that long.
+                    // Limit the wait here, because `Self::request` would wait minutes for the local Engine.
+                    // Only the removal of a volume needs that long.
                     let response = timeout(REQUEST_TIMEOUT, self.request(node, Method::GET, path)).await;
                     response.ok().and_then(Result::ok)
                 }

@@ -86,8 +86,9 @@ impl Authority {
         })
     }
 
-    /// Signs the key of the root `other` with this root, and returns the certificate as PEM. That certificate
-    /// lets a node that trusts only this root verify certificates from `other`.
+    /// Uses this root CA to sign the public key of the root CA `other`, and returns the cross-signed
+    /// certificate as PEM. With it, a node that trusts only this root can verify the certificates that
+    /// `other` issues.
     pub fn cross_sign(&self, other: &Authority) -> Result<String, AuthorityError> {
         let other_key = KeyPair::from_pem(&other.root_key_pem).map_err(AuthorityError::LoadRoot)?;
         let certificate = root_params().signed_by(&other_key, &self.issuer()?);
@@ -140,8 +141,8 @@ impl Authority {
 }
 
 /// Issues a PEM certificate for a node, signed by the swarm's root. During a root rotation, the new root
-/// signs instead, and its cross-signed certificate is appended. `since` is the log position at which `node`
-/// was read. `now` is in Unix seconds.
+/// signs instead, and its cross-signed certificate is appended. `since` is the log position of the state from
+/// which `node` was read. `now` is in Unix seconds.
 pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,

@@ -102,7 +102,7 @@ impl Identity {
             path: path.clone(),
             reason: reason.to_string(),
         };
-        // Certificate and key are one file, so that a renewal replaces both at once.
+        // The certificate and its key are in one file, so that a renewal replaces both at once.
         let split_at_marker = |mark: &str| bundle.find(mark).map(|at| bundle.split_at(at));
         let (cert_pem, key_pem) = match (split_at_marker(KEY_MARKER), split_at_marker(LOCKED_KEY_MARKER)) {
             (Some((cert, key)), _) => (cert, key.to_string()),

@@ -1,6 +1,6 @@
 //! Writes and reads the fields of a node certificate ([`CertClaims`]). CN, OU and O are the same as in
-//! swarmkit. Skep adds the attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id
-//! and issue time. `authority.rs` sets the lifetime.
+//! swarmkit. Skep adds the attribute `serialNumber`, which holds the swarm's generation and Raft index, the
+//! node's Raft id, and the time of issue. `authority.rs` sets the certificate's lifetime.
 
 use ring::digest::{SHA256, digest};
 use skep_model::{CertClaims, LogPosition, Role, Subject};

@@ -40,8 +40,8 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     })
 }
 
-/// Returns the id and role of the imported node that owns this token. Each node that was imported from Docker
-/// Swarm has its own token until it joins.
+/// Each node that was imported from Docker Swarm has its own join token until it joins. If `presented` is
+/// such a token, returns that node's id and role.
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(NodeId, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {

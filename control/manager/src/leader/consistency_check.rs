@@ -1,8 +1,8 @@
 //! Compares the managers' states, which must be equal. A manager whose state differs from the majority's
-//! state loses its vote. `raft/state_hash.rs` hashes the states and stops such a manager.
+//! state is removed from the Raft voters. `raft/state_hash.rs` hashes the states and stops such a manager.
 //!
-//! There is one exception: the manager keeps its vote if the quorum needs that vote. With only two managers,
-//! there is no majority that shows which state is correct.
+//! Such a manager stays a voter if there would be no quorum without it. With only two managers, there is no
+//! majority that shows which state is correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -25,7 +25,7 @@ use crate::rpc::wire::{
 };
 
 /// The max number of queued messages for a slow node. While the queue is full, nothing is added. Once there
-/// is space, the node gets one update to the newest state.
+/// is space, a single update brings the node to the newest state.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The max number of queued log and tunnel requests for a node. Further callers wait.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
@@ -128,7 +128,8 @@ impl Dispatcher {
         let mut inner = self.inner.lock();
         *inner = Inner {
             since: Some(Instant::now()),
-            // Never reuse an id: the stream of an earlier term's session may still be open.
+            // Keep counting session ids across terms, so that no id is reused: the stream of an earlier
+            // term's session may still be open.
             next_id: inner.next_id,
             ..Default::default()
         };
@@ -276,15 +277,16 @@ impl Dispatcher {
         }
     }
 
-    /// Ends the node's session if it still has this id. That does not mark the node as down; only missed
-    /// heartbeats do.
+    /// Ends the node's session, unless a newer session has replaced the session `id`. Closing a session does
+    /// not mark the node as down; only missed heartbeats do.
     pub fn close(&self, node_id: &NodeId, id: u64) {
         let mut inner = self.inner.lock();
         if inner.session_mut(node_id, id).is_some()
             && let Some(session) = inner.sessions.remove(node_id)
         {
             session.finish();
-            // Wake the feed, because stopping tasks may have been waiting for this session's acknowledgement.
+            // Wake the loop in `dispatcher/feed.rs`. A task may stop only after all sessions have
+            // acknowledged its removal, and this session may have been the last one missing.
             self.wake.notify_one();
         }
     }

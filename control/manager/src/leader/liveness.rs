@@ -46,8 +46,8 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut late_nodes = LateNodes::default();
     for tick in 0_usize.. {
         tokio::time::sleep(TICK_INTERVAL).await;
-        // Timeouts are measured up to this tick, so a later pause of this manager does not count against any
-        // node.
+        // The nodes' silence is measured only up to this moment. If this manager is paused during the check
+        // below, that pause therefore counts against no node.
         stalls.tick(Instant::now());
         let Some(since) = dispatcher.leader_since() else {
             continue;
@@ -96,8 +96,8 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
         tokio::select! {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}
-            // Keep ticking while the commit runs. The leader still receives heartbeats during a slow commit,
-            // so that time must not count as a stall of this manager.
+            // Keep the stall tracker ticking during the commit. The leader still receives heartbeats during a
+            // slow commit, so that time must not count as a stall of this manager.
             () = stalls.run() => {}
         }
     }

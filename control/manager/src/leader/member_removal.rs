@@ -132,9 +132,9 @@ impl Members {
         Err(MemberError::LossOfQuorum)
     }
 
-    /// Removes a member. Fails if the others would have no quorum. A leader that is being removed transfers
-    /// leadership and returns [`MemberError::NotLeading`]. It removes itself only if no remaining manager
-    /// takes over.
+    /// Removes a member. Fails if the others would have no quorum. If the member is this leader itself, it
+    /// transfers leadership and returns [`MemberError::NotLeading`]. The leader removes itself only if no
+    /// other manager takes over.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
         let _guard = self.lock_changes().await;
         self.check_leading()?;
@@ -146,7 +146,7 @@ impl Members {
             if self.proposer.transfer_leadership().await {
                 return Err(MemberError::NotLeading);
             }
-            // The transfer attempt took seconds, so check the quorum again.
+            // The failed leadership transfer may have taken seconds, so check the quorum again.
             self.check_quorum_without(raft_id).await?;
         }
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])))

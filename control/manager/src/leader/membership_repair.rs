@@ -29,8 +29,8 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     }
 }
 
-/// Removes the Raft members that were demoted, have left or have no node. Continues after a failed removal:
-/// that removal may keep the quorum only after another, dead manager has been removed.
+/// Removes the Raft members that were demoted, have left or have no node. A failed removal does not stop the
+/// others: the quorum may need that member until another, dead manager has been removed.
 async fn remove_stale_members(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {

@@ -1,6 +1,6 @@
-//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows
-//! down if the planners keep producing steps ("the planners do not converge"), and retries failed writes. The
-//! planners are in `control/orchestrator/src/plan/`.
+//! Runs the planners after every change of the swarm's state, and writes the changes that they plan (their
+//! steps) to the Raft log. Slows down if the planners keep producing steps ("the planners do not converge"),
+//! and retries failed writes. The planners are in `control/orchestrator/src/plan/`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::write_throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// The max number of planning rounds in a row without a delay. If the planners need more rounds, the state
-/// machine probably keeps skipping their steps. The delay stops these useless steps from filling the log.
+/// machine probably keeps skipping the changes that they propose. The delay stops these useless proposals
+/// from filling the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
 /// Each log entry that the planners did not propose allows this many planning rounds beyond
 /// [`MAX_UNTHROTTLED_ROUNDS`]. In a busy swarm, the planners always have new work, and must not be slowed

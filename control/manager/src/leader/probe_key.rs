@@ -1,5 +1,5 @@
 //! Rotates the probe key whenever a node leaves or is removed. The nodes sign their liveness probes with this
-//! key. Warns about nodes that take too long to adopt the new key. The steps are in
+//! key. Warns about nodes that take too long to adopt the new key. The steps of a key rotation are in
 //! `control/orchestrator/src/network/probe_key.rs`.
 
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Deletes the old contents of secrets and configs when they expire.
-//! `control/orchestrator/src/secret_config/revisions.rs` decides when.
+//! `control/orchestrator/src/secret_config/revisions.rs` decides when they expire.
 
 use std::sync::Arc;
 use std::time::Duration;

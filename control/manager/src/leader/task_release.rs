@@ -10,8 +10,8 @@ use skep_model::TaskId;
 /// Tracks the Raft index up to which one node has applied the state.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
-    /// The Raft index from which the node's assignments were last computed, whether or not there were changes
-    /// to send.
+    /// The Raft index of the state from which the node's assignments were last computed, whether or not there
+    /// were changes to send.
     computed: u64,
     /// The updates that were sent but not acknowledged. Each pair holds the update's Raft index, and the
     /// index of the assignments before that update.

@@ -59,8 +59,8 @@ impl Attempts {
         attempt.started_at.elapsed()
     }
 
-    /// Whether the new member has sent no request for too long. If there was no request in this term, the
-    /// timeout starts when this leader first sees the member.
+    /// Whether the new member has sent no request for too long. If the member has sent no request in this
+    /// term, the timeout starts when this leader first sees the member.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -198,8 +198,9 @@ impl Joins {
     /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member
     /// becomes a learner.
     ///
-    /// The Raft membership is updated first, because the quorum for any other commit may need this member. A
-    /// membership entry takes effect as soon as it is in the leader's log.
+    /// The Raft membership is updated before the state, because committing to the state may need this member
+    /// for a quorum. A membership entry needs no commit to take effect: it applies as soon as it is in the
+    /// leader's log.
     async fn register_member(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
         if self.group.membership().get_node(&node.raft_id) != Some(member) {
             if node.raft_id != self.group.raft_id() {

@@ -11,9 +11,9 @@ pub struct AppendLimit(u64);
 impl AppendLimit {
     pub const NONE: AppendLimit = AppendLimit(u64::MAX);
 
-    /// Resets the limit to its small initial value. Call this when the member's log is empty, so that its
-    /// join shows progress. Also call this after a large append has failed, because on a slow link a retry of
-    /// the same size would time out again.
+    /// Resets the limit to its small initial value. Call this when the member's log is empty: a joining
+    /// member's progress is visible only after each complete append. Also call this after a large append has
+    /// failed, because on a slow link a retry of the same size would time out again.
     pub fn restart(&mut self) {
         self.0 = INITIAL_BYTES;
     }

@@ -113,7 +113,8 @@ impl<C: Core> Batcher<C> {
             let term = self.core.term();
             let written = tokio::spawn(self.clone().commit(batch));
             // openraft may never return a result for an entry that was proposed before leadership was lost.
-            // Such an entry must not block later commands.
+            // So stop waiting when this leader steps down. Otherwise that entry would block all later
+            // commands.
             tokio::select! {
                 _ = written => {}
                 () = self.core.wait_for_step_down(term) => {}

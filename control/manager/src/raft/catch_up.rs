@@ -71,7 +71,8 @@ pub async fn is_listed(group: &Group) -> bool {
         let members = state.membership_state.effective().membership();
         members.get_node(&local_id).is_some()
     });
-    // Fall back to the metrics. They lag behind the log, but remain readable after the core has stopped.
+    // If the Raft core has stopped, use the membership in openraft's metrics. The metrics lag behind the log,
+    // but stay readable.
     let by_metrics = |_| group.membership().get_node(&local_id).is_some();
     listed.await.unwrap_or_else(by_metrics)
 }

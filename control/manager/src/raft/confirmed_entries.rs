@@ -1,5 +1,5 @@
-//! Remembers on the leader which log entry each manager confirmed last. The leader sends that entry's id
-//! back, so that the manager can notice if its disk was rolled back (`request_validation.rs`).
+//! Remembers on the leader which log entry each manager confirmed last. The leader sends that entry's id back
+//! to the manager, which can notice if its disk was rolled back (`request_validation.rs`).
 
 use std::collections::BTreeMap;
 

@@ -92,8 +92,8 @@ impl ElectionTimer {
         self.timeout = random_timeout(self.lost);
     }
 
-    /// Records a rejected pre-vote, and schedules a quick retry. The other members' leader leases expire at
-    /// different times, so they may agree soon.
+    /// Records a rejected pre-vote, and schedules a quick retry. The old leader's lease expires at a
+    /// different time on each member, so a member that has just refused may soon agree.
     fn record_rejection(&mut self) {
         self.retry_at = Instant::now() + rand::random_range(TICK_INTERVAL..MAX_PRE_VOTE_RETRY_DELAY);
     }
@@ -147,7 +147,8 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if !skip_timeout && !timer.is_due(group.lease().timer()) {
-            // Another member has sent a pre-vote in the meantime. Let that member campaign first.
+            // Another member has sent its own pre-vote during this member's, which restarted the election
+            // timer. Let that member campaign first.
             continue;
         }
         tracing::info!(

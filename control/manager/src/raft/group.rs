@@ -216,8 +216,8 @@ impl Group {
         self.leader.subscribe()
     }
 
-    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Acknowledgements
-    /// count even from members that lag in replication.
+    /// Whether this member is the leader, and a quorum has acknowledged it within the last `LEASE`.
+    /// Acknowledgements count even from members that lag in replication.
     pub fn is_leader(&self) -> bool {
         self.has_quorum_within(LEASE)
     }
@@ -321,7 +321,7 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if leader_term.is_some_and(|term| term != metrics.current_term) {
-            // The Raft core does not know this leader yet.
+            // A leader has contacted this member, but openraft is not in that leader's term yet.
             return None;
         }
         let raft_id = metrics.current_leader?;

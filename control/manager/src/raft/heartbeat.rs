@@ -123,7 +123,8 @@ impl Heartbeats {
             state.last_quorum_ack = Instant::now();
         }
         let lacks_quorum = state.last_quorum_ack.elapsed() > LEASE;
-        // Avoid constantly dialing a member that is down or rejects this leader.
+        // Send to unresponsive members only every few rounds, to avoid constantly dialing a member that is
+        // down or rejects this leader.
         let send_to_all = state
             .last_broadcast
             .is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL * UNRESPONSIVE_INTERVAL_FACTOR);

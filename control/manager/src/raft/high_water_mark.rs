@@ -117,8 +117,8 @@ pub struct HighWaterMark {
 
 impl HighWaterMark {
     /// Loads the high-water mark for the store in `directory`. A damaged file is treated as missing, because
-    /// the other managers are queried too. With `discard`, the stored mark is ignored and lost entries are
-    /// accepted (`--force-new-cluster`). Blocking.
+    /// this manager also learns the mark from the other managers. With `discard`, the stored mark is ignored
+    /// and lost entries are accepted (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
         let path = file_path(directory);
         let written = match disk::read(&path) {
@@ -158,8 +158,9 @@ impl HighWaterMark {
             .map(|record| Vote::new(record.vote_term, record.vote_leader))
     }
 
-    /// Detects lost entries. If the high-water mark file shows that the log once extended beyond `last`,
-    /// returns the newest committed entry. Returns `None` for a manager that merely lags behind.
+    /// Checks whether this manager has lost log entries. `last` is the current end of its log. If the
+    /// high-water mark file shows that the log was once longer, returns the newest entry that is known to be
+    /// committed. Returns `None` if this manager merely lags behind the leader.
     pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
         let record = (*self.written.lock())?;
         let had_more = record.own_index > last.map_or(0, |last| last.index);

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::types::*;
 
-/// Tracks this member's contact with leaders, and its votes. One lock covers both: after acknowledging a
-/// leader, this member must not vote for anybody else until the lease expires.
+/// Tracks this member's contact with leaders, and its votes. One lock protects both, because a member that
+/// has acknowledged a leader must not vote for anybody else until that leader's lease expires.
 #[derive(Default)]
 pub struct LeaderLease {
     state: Mutex<LeaseState>,
@@ -49,8 +49,8 @@ impl LeaderLease {
         }
     }
 
-    /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the
-    /// swarm's leader.
+    /// Records whether the leader of `term` says that it has lost its quorum. A leader without a quorum does
+    /// not count as the swarm's leader.
     pub fn record_quorum(&self, term: u64, lacks_quorum: bool) {
         self.state.lock().lacks_quorum = lacks_quorum.then_some(term);
     }
@@ -79,8 +79,8 @@ impl LeaderLease {
         true
     }
 
-    /// Checks that this member may vote in `term`, and rejects leaders of earlier terms from then on. Must be
-    /// called before voting. Returns false if a leader's lease still forbids the vote.
+    /// Must be called before this member votes in `term`. Returns false if a leader's lease still forbids the
+    /// vote. Otherwise returns true, and this member rejects leaders of earlier terms from then on.
     pub fn try_release(&self, term: u64, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.is_bound(lease) {
@@ -90,8 +90,8 @@ impl LeaderLease {
         true
     }
 
-    /// Checks that this member may campaign, and must be called before it does. If this returns true, the
-    /// caller must then call [`Self::set_campaign_term`].
+    /// Must be called before this member campaigns. Returns false if a leader has contacted this member
+    /// within `lease`. If it returns true, the caller must call [`Self::set_campaign_term`] afterwards.
     pub fn try_begin_campaign(&self, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.has_contact_within(lease) {
@@ -110,8 +110,8 @@ impl LeaderLease {
     /// Handles another member's pre-vote by letting that member campaign first, because simultaneous
     /// candidates split the vote. The other member goes first only if its log is at least as recent as this
     /// member's. If both are in a pre-vote and their logs are equal, the greater Raft id goes first. This
-    /// member defers only once between leader contacts, so that a member that cannot win does not block the
-    /// others.
+    /// member defers only once until it next hears from a leader, so that a member that cannot win does not
+    /// block the others.
     pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), local: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
         let has_priority = if state.is_pre_voting {

@@ -148,7 +148,8 @@ async fn request_take_over(group: &Group, raft_id: u64, member: &Member) -> bool
     matches!(timeout(STEP_TIMEOUT, taken).await, Ok(Ok(_)))
 }
 
-/// Handles the leader's request to take over: campaigns at once, and marks the vote requests as a transfer.
+/// Handles the leader's request to take over: campaigns at once, and marks its vote requests as part of a
+/// leadership transfer. Members then vote without waiting for the old leader's lease to expire.
 ///
 /// # Errors
 /// The Raft core does not run.

@@ -160,8 +160,8 @@ impl LogStore {
         })
     }
 
-    /// Returns the first entries of a range that fit into `limit` bytes, but at least one. The disk is read
-    /// on another thread.
+    /// Returns entries from the start of a range: as many as fit into `limit` bytes, but at least one. The
+    /// disk is read on another thread.
     async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         if is_empty(bounds) {
             return Ok(Vec::new());
@@ -242,8 +242,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         let mut entries = self.entries(bounds, MAX_APPEND_BYTES).await.map_err(read_error)?;
-        // The start of the range may have been purged meanwhile. In that case, send nothing instead of later
-        // entries.
+        // The first entries of the range may have been purged since openraft chose the range. In that case,
+        // return no entries, instead of entries that start after `start`.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }

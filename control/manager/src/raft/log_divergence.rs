@@ -51,7 +51,7 @@ impl Lineage {
     }
 
     /// Returns the id of the entry at `index`. Returns `None` if the entry was not applied, or is so old that
-    /// its leader is forgotten.
+    /// the lineage no longer lists the leader that wrote it.
     pub fn at(&self, index: u64) -> Option<LogId> {
         if self.last.is_none_or(|last| index > last.index) {
             return None;

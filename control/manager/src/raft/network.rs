@@ -363,17 +363,18 @@ impl RaftNetwork<TypeConfig> for Connection {
     /// Sends entries to the member.
     ///
     /// A new leader must first find the end of the member's log, and commits nothing meanwhile. openraft
-    /// searches by sending entries, starting from the middle of the leader's log. To speed this up, a large
-    /// batch is preceded by empty appends. They check whether the member already has the batch, and whether
-    /// it has the entry before the batch.
+    /// searches by sending entries, starting from the middle of the leader's log. To speed up the search,
+    /// this function sends up to two empty appends before a large batch. The first checks whether the member
+    /// already has the batch. The second checks whether it has the entry before the batch.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if !self.found_log_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
-            // Ask whether the member has the batch's last entry from an earlier term. Asking for an entry of
-            // this leader's own term would be useless, because no member has one at first.
+            // Ask whether the member has the newest entry in the batch that an earlier leader wrote. Asking
+            // about an entry of the current term would be useless, because no member has one at the start of
+            // the term.
             let ids = || rpc.entries.iter().map(|entry| entry.log_id);
             let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
             let last = older.or(ids().next_back());

@@ -39,8 +39,8 @@ pub async fn run(group: Arc<Group>) {
     }
 }
 
-/// Contacts each member at its known address, and then tries all other addresses for those that did not
-/// respond.
+/// Contacts each member at its known address. If a member does not respond there, looks for it at all other
+/// known addresses.
 async fn discover(group: &Group, members: &[Member]) {
     let overrides = group.peers().dialer().overrides();
     let others: Vec<&Member> = members.iter().filter(|m| m.node_id != group.node_id()).collect();

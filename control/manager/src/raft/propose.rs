@@ -125,8 +125,8 @@ impl Proposer {
         self.check_available()?;
         check::validate_change(&change).map_err(ControlError::Refused)?;
         if feature_level::check(&self.group.state().borrow(), &change).is_err() {
-            // Catch up and check again. The feature level may have been raised in an entry that this member
-            // has not applied yet.
+            // Catch up with the leader, and check the feature level again. The level may have been raised in
+            // an entry that this member has not applied yet.
             self.barrier().await?;
             feature_level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
         }
@@ -226,8 +226,8 @@ impl Proposer {
         reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
 
-    /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled
-    /// back.
+    /// Returns a warning for users about this running manager: either no reachable manager has all committed
+    /// changes, or this manager's disk was rolled back.
     pub fn notice(&self) -> Option<String> {
         let rollback = self.group.history().high_water_mark.rollback();
         let rollback = rollback.map(|rollback| rollback.message(self.group.history().last()));
@@ -288,9 +288,10 @@ impl Proposer {
         }
     }
 
-    /// Returns this leader's term if it can serve reads after a heartbeat round. The leader must have applied
-    /// everything that earlier leaders committed, and must not have begun a leadership transfer. During a
-    /// transfer, heartbeats prove nothing, because the successor still acknowledges them while it campaigns.
+    /// Returns this leader's term if one round of heartbeats is enough to confirm a read. For that, the
+    /// leader must have applied everything that earlier leaders committed, and must not have begun a
+    /// leadership transfer. During a transfer, heartbeats prove nothing, because the successor still
+    /// acknowledges them while it campaigns.
     fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();

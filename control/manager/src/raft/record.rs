@@ -93,8 +93,8 @@ pub struct BodyRecord {
     pub firsts: Vec<LogIdRecord>,
 }
 
-/// A [`BodyRecord`] without its state, for decoding only the lineage. The field has the same protobuf tag in
-/// both types.
+/// A [`BodyRecord`] without its state, for decoding only the lineage (the first log entry of each leader).
+/// The field has the same protobuf tag in both types.
 #[derive(Clone, PartialEq, Message)]
 pub struct BodyLineage {
     #[prost(message, repeated, tag = "2")]

@@ -36,13 +36,13 @@ const MAX_TERM_SKIP: u64 = 1 << 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Pass,
-    /// This member's previous entry differs from the leader's, so the leader must retry from an earlier
-    /// index.
+    /// The entry that precedes the appended entries differs between this member and the leader. The leader
+    /// must retry from an earlier index.
     Conflict,
 }
 
-/// Compares an append request with the entries that this member has applied. On a conflict, returns the index
-/// of the first conflicting entry as the error.
+/// Compares an append request with the entries that this member has applied. If an entry in the request
+/// differs from an applied entry, returns the first such index as the error.
 fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
     if request.prev.is_some_and(|prev| lineage.contradicts(prev.into())) {
         return Ok(Admission::Conflict);
@@ -101,8 +101,9 @@ async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
     Ok(local_vote.await.map_err(stopped_status)? > vote)
 }
 
-/// On a leader's first request, waits until this member has applied all its committed entries. openraft
-/// assumes that these entries match the leader's, but this module can verify that only for applied entries.
+/// On a leader's first request, waits until this member has applied all entries that it knows to be
+/// committed. openraft assumes that these entries match the leader's, but this module can verify that only
+/// for applied entries.
 async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
@@ -166,7 +167,8 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
 /// and does not rely on this member's earlier confirmations.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, UNUSED_RAFT_ID);
-    // Claim a log id newer than any real one, so that this member's Raft core grants the vote.
+    // The term is raised with a fake vote request. The request claims a log id newer than any real one, so
+    // that this member's Raft core grants the vote.
     let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
     loop {
         let reply = match group.raft().vote(VoteRequest::new(vote, Some(last))).await {

@@ -42,8 +42,8 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// Applies a timeout, unless it is for a call to another member. Such calls are recognized by their short
-    /// timeout: a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer
+    /// Applies openraft's timeout, except to calls to other members. Such a call is recognized by its short
+    /// `duration`: a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer
     /// timeouts only to wait for a core that is shutting down.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,

@@ -15,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A log smaller than this never triggers a snapshot because of its size.
 const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 
-/// Returns the max log size in bytes. The limit applies twice: to the entries after the snapshot, and to the
-/// older entries that are kept.
+/// Returns the max log size in bytes. The limit applies separately to the entries after the snapshot, and to
+/// the older entries that are kept for slow managers.
 ///
 /// The limit grows with the size of the snapshot, so that a large state is not rewritten every few changes.
 /// This also lets a slow manager catch up from the log whenever the missing entries are smaller than a

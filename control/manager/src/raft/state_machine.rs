@@ -214,8 +214,8 @@ impl StateMachine {
             self.check_level(&self.state)?;
             is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
         }
-        // Managers compare their hashes by index, so every manager must hash the state after the entry's last
-        // command.
+        // Hash only after the entry's last command. All commands of an entry share one index, and managers
+        // compare their hashes by index.
         if is_hashed {
             self.due.send_replace(self.state.clone());
         }
@@ -244,7 +244,8 @@ impl SnapshotFile {
     }
 
     /// Stores the snapshot durably. A crash during the call leaves the old snapshot. Does nothing if the
-    /// stored snapshot is newer, because the log may no longer have the entries between the two.
+    /// stored snapshot is newer than `record`, because the log may no longer have the entries between the two
+    /// snapshots.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
         let _writing = self.writing.lock();
         let end = record.meta.last_log_id.map(LogId::from);

@@ -10,8 +10,8 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// The leader lease: a leader counts as alive for this long after its last message. Voters refuse other
 /// candidates during that time.
 pub const LEASE: Duration = Duration::from_millis(800);
-/// openraft's own leader lease, set as short as possible. [`super::leader_lease`] tracks the real lease, so
-/// that a leadership transfer can end it early.
+/// openraft's own leader lease, set as short as possible. [`super::leader_lease`] tracks the lease that Skep
+/// relies on, because a leadership transfer must be able to end that lease early.
 pub const CORE_LEASE: Duration = Duration::from_millis(EMPTY_APPEND_INTERVAL.as_millis() as u64 + 2);
 pub const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(800);
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_millis(1400);

@@ -118,8 +118,8 @@ struct SessionClient {
     commit_proof: Option<CommitProof>,
     contents: ContentCache,
     /// The digest of the peer list in the latest assignments. The node reports the digest when it opens a
-    /// session. The agent is sure to have that list, because it either applies all assignments or replaces
-    /// this client.
+    /// session. The agent always has that list: if it does not apply all assignments, it replaces this client
+    /// with a new one.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
@@ -200,7 +200,8 @@ impl SessionClient {
         let mut listed: BTreeSet<String> = managers.iter().cloned().collect();
         let mut candidates = VecDeque::from(managers);
         let mut redirects = 0;
-        // Sorted by address, so that the same reasons always produce the same text.
+        // The reason why each manager failed. The map is sorted by address, so that the same reasons always
+        // produce the same message.
         let mut reasons = BTreeMap::new();
         while let Some(address) = candidates.pop_front() {
             let opened = self.open(&address).await;

@@ -55,8 +55,8 @@ impl<T> Pending<T> {
             if let Ok(stream) = tokio::time::timeout(SILENCE_TIMEOUT, &mut self.receiver).await {
                 return stream.ok();
             }
-            // Give up unless the node has responded to another request meanwhile. Also keep waiting if this
-            // request is no longer in `waiting`, because its stream is then just being delivered.
+            // Keep waiting in two cases. If the node has responded to another request during this wait, it is
+            // only busy. If this request is no longer in `waiting`, its stream is being delivered right now.
             if let Some(waiter) = self.streams.waiting.lock().get_mut(&self.id)
                 && !std::mem::take(&mut waiter.is_node_busy)
             {

@@ -23,7 +23,8 @@ pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMes
         return vec![message];
     };
     // Use the node's list of cached contents only for the complete set of assignments, which comes first in a
-    // session. The node then drops all unused contents, so the list is outdated for later updates.
+    // session. After that set, the node drops the contents that it does not use, so the list is out of date
+    // for later updates.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();

@@ -8,8 +8,8 @@ use skep_model::TaskReport;
 use skep_orchestrator::size_limits;
 
 const MAX_TASKS: usize = 1024;
-/// The max size of a message with several tasks. It is half of the session's limit in
-/// `control/manager/proto/`.
+/// The max size of a message with several tasks. It is half of the message size limit that the session's
+/// method has in `control/manager/proto/`.
 const MAX_BYTES: usize = 256 << 10;
 const REPORTS_TAG: u32 = 1;
 

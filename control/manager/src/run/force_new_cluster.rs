@@ -16,8 +16,9 @@ use crate::manager::Manager;
 use crate::raft::store::StoreOptions;
 
 /// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log.
-/// `listen` and `advertise`, if given, replace the stored addresses. `after_generation` is the generation of
-/// the swarm that continued without this manager, or 0 (see [`super::retained_store::restore_retained`]).
+/// `listen` and `advertise`, if given, replace the stored addresses. If another manager ran
+/// `--force-new-cluster` and continued the swarm without this one, `after_generation` is that swarm's
+/// generation. Otherwise it is 0 (see [`super::retained_store::restore_retained`]).
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,

@@ -1,8 +1,8 @@
 //! Checks at startup that the node's swarm files are complete and not locked. Detects an interrupted init,
 //! join or leave ("was cut short: run it again"). `files.rs` reads and writes the files.
 //!
-//! An interrupted step leaves a marker file and can be repeated. If files are missing without a marker, the
-//! cause is unknown, so nothing is removed.
+//! An interrupted operation leaves a marker file behind, and can be repeated. If files are missing without a
+//! marker, the cause is unknown, so nothing is removed.
 
 use std::path::{Path, PathBuf};
 

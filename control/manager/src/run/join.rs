@@ -83,7 +83,8 @@ pub async fn join(
             managers: managers.addresses.clone(),
         };
         let start_member = async {
-            // Persist before the other managers rely on this node, so that it resumes the join after a crash.
+            // Store the identity and `node.json` before the other managers rely on this node, so that the
+            // node resumes the join after a crash.
             files::store(state_dir, &identity, &info)?;
             if identity.role == Role::Worker {
                 integrity::finish(state_dir)?;
@@ -210,15 +211,15 @@ async fn become_member(
     others: Managers,
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
-    // Remove the marker of the unfinished join before this manager can become a voter. The removal can fail,
-    // and a voter can no longer abort its join.
+    // Remove the marker of the unfinished join before this manager can become a voter. If the removal fails,
+    // the join must be aborted, and a voter can no longer abort it.
     let result = match integrity::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),
     };
     if let Err(error) = result {
-        // The log shows whether this manager may already be a voter. Close all connections first, so that no
-        // entry arrives between that check and stopping the manager.
+        // This manager's Raft log shows whether it may already be a voter. Close all connections before
+        // reading the log, so that no entry arrives between the check and the manager's stop.
         running.gate.close();
         let may_vote = match &error {
             JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),

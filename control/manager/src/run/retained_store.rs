@@ -30,8 +30,8 @@ fn generation(dir: &Path) -> Option<u64> {
     dir.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// Moves the store of a stopped manager to a new directory, together with everything that it needs to start
-/// again.
+/// Moves the store of a stopped manager to a new directory, together with everything that the manager needs
+/// to start again.
 pub(super) fn retain(
     state_dir: &Path,
     info: &MemberInfo,

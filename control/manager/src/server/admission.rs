@@ -37,8 +37,8 @@ struct Inner {
     joins: JoinLimiter,
     /// The nodes' addresses according to the swarm's state.
     nodes: BTreeSet<Source>,
-    /// The source of each node's latest authenticated connection. A NAT router may make it differ from the
-    /// address in the state.
+    /// The source address of each node's latest authenticated connection. Behind NAT, it may differ from the
+    /// node's address in the swarm's state.
     last_sources: BTreeMap<NodeId, Source>,
 }
 

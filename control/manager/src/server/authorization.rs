@@ -208,8 +208,8 @@ impl Authorizer {
             if let Some(level) = self.access_level(&connection.claims)
                 && level >= connection.level
             {
-                // The connection's access level can rise when this manager's state catches up with the
-                // certificate.
+                // The access level can rise: the certificate may be newer than this manager's state, and
+                // grants more once the state has caught up.
                 connection.level = level;
                 return true;
             }

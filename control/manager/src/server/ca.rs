@@ -113,7 +113,7 @@ impl Ca for ServerState {
     async fn issue(&self, request: Request<IssueRequest>) -> Result<Response<IssueResponse>, Status> {
         let (_, caller, request) = request.into_parts();
         let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
-        // Cheap checks first: anybody may call this.
+        // Anybody may call this method, so run the cheap checks of the token before contacting the leader.
         let digest = token::parse(&request.token).map_err(|_| invalid())?;
         // During a root rotation, also accept a token that names the new root, because this manager may not
         // know yet that the rotation has finished.
@@ -122,7 +122,8 @@ impl Ca for ServerState {
         if !roots.map(token::root_digest).contains(&digest) {
             return Err(invalid());
         }
-        // Catch up first, so that a lagging manager does not accept a token that has been rotated.
+        // Catch up with the leader before checking the token's secret, so that a lagging manager does not
+        // accept a token that has been rotated.
         self.proposer.barrier().await.map_err(proposal_status)?;
         let cluster = self.cluster()?;
         let key_request = SigningRequest::from_pem(&request.csr_pem).map_err(signing_status)?;
@@ -171,7 +172,8 @@ impl Ca for ServerState {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         let claims = caller_claims(&request)?;
         let key_request = SigningRequest::from_pem(&request.get_ref().csr_pem).map_err(signing_status)?;
-        // Catch up first, so that the certificate does not carry an outdated role.
+        // Catch up with the leader before reading the node's role, so that the certificate does not carry an
+        // outdated role.
         self.proposer.barrier().await.map_err(proposal_status)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;

@@ -50,8 +50,8 @@ impl ServerState {
     }
 
     /// Recognizes a retried join whose first response was lost. Returns the id and Raft id of the node that
-    /// was already created for `key`, so that the retry does not consume the token again. The id differs from
-    /// `node_id` if the node was imported from Docker Swarm.
+    /// was already created for `key`, so that the retry does not consume the token again. The returned id
+    /// differs from `node_id` if the node was imported from Docker Swarm.
     pub(super) fn find_created_node(&self, node_id: &NodeId, key: &[u8]) -> Option<(NodeId, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();

@@ -190,7 +190,7 @@ async fn serve_unauthenticated(
 }
 
 /// Accepts connections. Each handshake runs in its own task, so none blocks this loop.
-/// [`super::admission::AdmissionControl`] limits their number.
+/// [`super::admission::AdmissionControl`] limits the number of concurrent handshakes.
 async fn accept(
     listener: TcpListener,
     server_state: Arc<ServerState>,

@@ -93,7 +93,7 @@ impl Raft for ServerState {
         let meta = SnapshotMeta::from(meta);
         let vote = Vote::from(vote);
         admit_snapshot(&self.group, vote, meta.last_log_id, &data).await?;
-        // Check access again, because the transfer may have taken a long time.
+        // Check again that the sender is a member, because receiving the snapshot may have taken a long time.
         self.authorizer
             .admit(&claims, Access::Member)
             .map_err(|denied| Status::permission_denied(denied.to_string()))?;

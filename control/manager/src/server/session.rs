@@ -17,8 +17,8 @@ use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{chunking, secret_contents};
 
-/// How many bytes a `NodeStatus` counts against the node's rate limit. It is expensive, because it becomes a
-/// log entry and may change the assignments of all nodes.
+/// How many bytes a `NodeStatus` counts against the node's rate limit. The cost is high, because a status
+/// becomes a log entry and may change the assignments of all nodes.
 const STATUS_COST: usize = 64 << 10;
 
 /// Reads the node's next message, and counts the cost of handling it against the node's rate limit. The

@@ -33,8 +33,8 @@ pub struct ExposedServiceInfo {
     pub labels: Labels,
     /// The host names that appear in `labels`.
     pub hosts: BTreeMap<String, HostInfo>,
-    /// The middleware names in `labels` that once resolved in the service's own stack. The gateway never
-    /// looks them up in other stacks.
+    /// The middleware names in `labels` that are bound to the service's own stack, because they were found
+    /// there at some time. The gateway never looks up a bound name in other stacks.
     pub bound_middlewares: Vec<String>,
     /// Like `bound_middlewares`, but for the names of load balancers.
     pub bound_load_balancers: Vec<String>,

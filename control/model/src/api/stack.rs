@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Labels, ServiceId, ServiceSpec};
 
-/// The body of `POST /skep/stack/check`: the changes of a deployment, in their order. The response is the
-/// list of errors. `N` is the body of a request that creates a network.
+/// The body of `POST /skep/stack/check`: the changes that a deployment would make, with the fields in the
+/// order of those changes. The response is the list of errors. `N` is the body of a request that creates a
+/// network.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct StackCheck<N> {

@@ -151,8 +151,8 @@ pub struct AssignmentStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetworkStatus {
-    /// The Raft index up to which this node's network has applied the assignments. `None` if the network is
-    /// not up.
+    /// The Raft index of the newest assignments that this node's networking has applied. `None` if networking
+    /// is not up.
     pub applied: Option<u64>,
     pub error: String,
     pub problems: Vec<String>,

@@ -56,8 +56,8 @@ pub enum ReplicationInfo {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeRemoved {
-    /// The node from which the volume was removed. With `?forget=1`, this can be several nodes, separated by
-    /// commas.
+    /// The name of the node from which the volume was removed. With `?forget=1`, the names of all nodes on
+    /// which the managers had recorded the volume, separated by commas.
     pub node: String,
 }
 

@@ -22,7 +22,7 @@ impl EncodedAssignment {
         let tag = u32::try_from(decode_varint(&mut rest).ok()? >> 3).ok()?;
         decode_varint(&mut rest).ok()?;
         let entry = rest;
-        // An empty key is not encoded.
+        // Protobuf omits field 1, the key, if the key is empty.
         if rest.is_empty() || decode_varint(&mut rest).ok()? >> 3 != 1 {
             return Some((tag, &[]));
         }

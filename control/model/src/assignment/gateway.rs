@@ -48,8 +48,8 @@ pub struct ExposedServiceAssignment {
     /// How to reach the tasks, if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
     pub on_host: Option<HostNetworkBackends>,
-    /// The middleware names in `labels` that once resolved in the service's own stack. The gateway never
-    /// looks them up in other stacks.
+    /// The middleware names in `labels` that are bound to the service's own stack, because they were found
+    /// there at some time. The gateway never looks up a bound name in other stacks.
     #[prost(string, repeated, tag = "8")]
     pub bound_middlewares: Vec<String>,
     /// Like `bound_middlewares`, but for the names of load balancers.

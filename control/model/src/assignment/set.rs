@@ -28,8 +28,8 @@ use crate::{
     ServiceId, TaskId, VolumeJobId,
 };
 
-/// One message of the assignment stream. If the node's assignments are not at the index `applies_to`, the
-/// node restarts the stream.
+/// One message of the assignment stream. If an INCREMENTAL message's `applies_to` differs from the Raft index
+/// of the node's current assignments, the node restarts the stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct AssignmentsMessage {
     #[prost(enumeration = "AssignmentsKind", tag = "1")]
@@ -47,8 +47,8 @@ pub struct AssignmentsMessage {
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
     /// Whether the node reuses the peers that it already has. If set, the node applies the changes of this
-    /// COMPLETE message to [`Assignments::cached_peers`] instead of an empty set. The leader sets this flag
-    /// if it knows the peers that match the `peers_digest` that the node sent when it opened the session.
+    /// COMPLETE message to [`Assignments::cached_peers`] instead of an empty set. A node sends the digest of
+    /// its peers when it opens a session. The leader sets this flag if it knows the peers with that digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -85,7 +85,7 @@ macro_rules! items {
             )+
         }
 
-        // prost's `Debug` accepts only `String` keys.
+        // Implemented by hand, because the `Debug` that prost derives accepts only maps with `String` keys.
         impl fmt::Debug for Assignments {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.debug_struct("Assignments")
@@ -219,8 +219,8 @@ pub struct AssignmentChanges {
     pub put: Assignments,
     /// The removed assignments (protobuf tag 2). Only the keys matter, and the values are empty.
     pub removed: Assignments,
-    /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes
-    /// them into `put` and `removed`.
+    /// Additional entries for `put` and `removed` that are already encoded. Only the sender uses this field.
+    /// The receiver decodes these entries into `put` and `removed`.
     pub encoded: EncodedChanges,
 }
 

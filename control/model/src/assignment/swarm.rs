@@ -31,8 +31,8 @@ pub struct SwarmAssignment {
     /// The node's Raft id if it should be a manager, or 0 if it should be a worker.
     #[prost(uint64, tag = "8")]
     pub raft_id: u64,
-    /// The SHA-256 of the currently trusted root certificates in PEM form. A node whose roots differ renews
-    /// its certificate.
+    /// The SHA-256 of the root certificates that the swarm currently trusts, in PEM form. A node that trusts
+    /// different roots renews its certificate.
     #[prost(bytes = "vec", tag = "9")]
     pub trust_digest: Vec<u8>,
     /// Whether traffic of published ports is encrypted between nodes.

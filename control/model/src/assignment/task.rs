@@ -42,8 +42,8 @@ pub struct TaskAssignment {
     /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,
-    /// The max time to wait for the task's open connections before sending the stop signal. 0 if the service
-    /// was removed.
+    /// The max time to wait for the task's open connections to close before sending the stop signal. 0 if the
+    /// service was removed.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
     /// Whether the task counts as running only once it listens on a port. See `runs_when_listening` in

@@ -26,8 +26,8 @@ pub struct InitCluster {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct UpdateCluster {
-    /// The version of the swarm's record that the client read. 0 skips the version check, which only Skep
-    /// itself may do.
+    /// The version of the `Cluster` record that the client read. The value 0 skips the version check, and
+    /// only Skep itself may send it.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, optional, tag = "2")]
@@ -55,8 +55,8 @@ pub struct ForceNewCluster {
     /// The manager's `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
-    /// The new [`Cluster::commit_proof_key`]. The key is replaced because nodes may hold proofs for log
-    /// entries that this manager lacks.
+    /// The new [`Cluster::commit_proof_key`], which signs proofs that a log entry was committed. The key is
+    /// replaced because nodes may hold proofs for log entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub commit_proof_key: Vec<u8>,
     /// The new [`Cluster::generation`] must be higher than this value. If the other managers have already

@@ -9,8 +9,8 @@ use crate::spec::GenericResource;
 use crate::time::Timestamp;
 use crate::volume_move::AdvanceMove;
 
-/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the
-/// leader then plans again.
+/// The changes (*steps*) that the leader has planned, such as creating a task. A step whose precondition no
+/// longer holds is skipped, and the leader then plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanTasks {
     #[prost(message, repeated, tag = "1")]
@@ -143,8 +143,8 @@ pub struct SetUpdateStatus {
     pub service_id: ServiceId,
     #[prost(message, optional, tag = "2")]
     pub status: Option<UpdateStatus>,
-    /// The service version that this step was planned for. The step is skipped if the version has changed. 0
-    /// matches any version.
+    /// The service version that this planned change is based on. The change is skipped if the service now has
+    /// another version. 0 matches any version.
     #[prost(uint64, tag = "3")]
     pub version: u64,
     /// The number of slots to replace. Set only when an update begins.

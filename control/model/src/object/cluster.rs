@@ -59,8 +59,8 @@ pub struct Cluster {
     /// (`control/orchestrator/src/feature_level.rs`).
     #[prost(uint32, tag = "16")]
     pub level: u32,
-    /// The time since which all nodes have supported a higher feature level. `None` while any node does
-    /// not.
+    /// The time since which all nodes have supported a feature level above `level`. `None` while any node
+    /// supports no higher level.
     #[prost(int64, optional, tag = "17")]
     pub next_level_since: Option<Timestamp>,
     /// The 32-byte key that signs each [`crate::CommitProof`], so that nodes cannot forge one.

@@ -52,8 +52,9 @@ pub struct Node {
     /// The highest feature level that the node's version of Skep supports.
     #[prost(uint32, tag = "15")]
     pub max_level: u32,
-    /// The Raft index of the last change that a user made to the node. A client's update is checked against
-    /// this index, so the swarm's own later writes cause no version conflict.
+    /// The Raft index of the last change that a user made to the node. The version in a client's update is
+    /// checked against this index. Changes that the swarm itself made later therefore cause no version
+    /// conflict.
     #[prost(uint64, tag = "16")]
     pub user_version: u64,
     /// SHA-256 of the public key in the node's latest certificate.
@@ -66,8 +67,8 @@ pub struct Node {
     /// Whether the node has announced that it is leaving the swarm permanently.
     #[prost(bool, tag = "19")]
     pub has_left: bool,
-    /// How far the node's clock is ahead of most other clocks, in seconds. Negative if the clock is behind, 0
-    /// if it is about right.
+    /// How far the node's clock is ahead of the clocks of most other nodes, in seconds. Negative if the clock
+    /// is behind, 0 if it is about right.
     #[prost(int64, tag = "20")]
     pub clock_ahead_s: i64,
     /// Whether the node has ever had a session with a leader. A node that never opens a session is removed
@@ -80,8 +81,8 @@ pub struct Node {
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_isolated: bool,
-    /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and
-    /// opened a session.
+    /// For a node imported from Docker Swarm, its role in that swarm. Cleared once the node's host has joined
+    /// this swarm and opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub imported_role: Option<i32>,
     /// When a user last changed the node's availability to `drain`, if ever.
@@ -151,12 +152,12 @@ pub struct NodeDescription {
     /// `--ingress-hook`.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
-    /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty
-    /// otherwise.
+    /// If the node is behind one-to-one NAT, the interface address to which its data path address is
+    /// translated. Empty otherwise.
     #[prost(string, tag = "15")]
     pub local_address: String,
-    /// The addresses of the node's uplinks, without its data path address and floating IPs. Managers use the
-    /// first [`Self::MAX_OTHER_ADDRESSES`].
+    /// The addresses of the node's uplinks, except its data path address and floating IPs. Managers use only
+    /// the first [`Self::MAX_OTHER_ADDRESSES`] addresses.
     #[prost(message, repeated, tag = "16")]
     pub other_addresses: Vec<Address>,
 }
@@ -169,8 +170,8 @@ impl NodeDescription {
 /// A node's public WireGuard key. A node has two keys during a key rotation.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TunnelKey {
-    /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the
-    /// slot.
+    /// The key's slot, 0 or 1. Each key pair has its own WireGuard device, whose address and port are derived
+    /// from the slot.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
     /// The 32-byte public key.

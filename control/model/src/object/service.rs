@@ -45,15 +45,17 @@ pub struct Service {
     /// The job's status. Absent unless the service is a job.
     #[prost(message, optional, tag = "11")]
     pub job: Option<JobStatus>,
-    /// The Raft index of the last change that a user made to the service. A client's update is checked
-    /// against this index, so the swarm's own later writes cause no version conflict.
+    /// The Raft index of the last change that a user made to the service. The version in a client's update is
+    /// checked against this index. Changes that the swarm itself made later therefore cause no version
+    /// conflict.
     #[prost(uint64, tag = "12")]
     pub user_version: u64,
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The names in the service's route labels that once resolved in its own stack, and are therefore never
-    /// looked up in other stacks. See `control/orchestrator/src/gateway/name_bindings.rs`.
+    /// The names in the service's route labels that are bound to the service's own stack, because they were
+    /// found there at some time. A bound name is never looked up in other stacks. See
+    /// `control/orchestrator/src/gateway/name_bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.

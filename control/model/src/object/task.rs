@@ -79,8 +79,9 @@ pub struct Task {
     /// The node's generic resources that the scheduler assigned to the task.
     #[prost(message, repeated, tag = "22")]
     pub generic: Vec<GenericResource>,
-    /// If the leader evicted the task because its node no longer fits it, the task's state just before the
-    /// eviction. 0 if the task was not evicted. Reset to 0 when the node reports that the task has ended.
+    /// The state that the task had just before the leader evicted it. The leader evicts a task that its node
+    /// no longer fits. 0 if the task was not evicted. Reset to 0 when the node reports that the task has
+    /// ended.
     #[prost(int32, tag = "23")]
     pub evicted_from: i32,
     /// The id of the node that stores the local volumes of the task's slot. Empty if there are no such
@@ -93,8 +94,8 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
-    /// For a task of an imported service, the end of the service's start-up period, copied when the task was
-    /// assigned. `None` for all other tasks.
+    /// For a task of a service imported from Docker Swarm, the end of the service's start-up period. The
+    /// value is copied from the service when the task is assigned to a node. `None` for all other tasks.
     #[prost(int64, optional, tag = "35")]
     pub startup_until: Option<Timestamp>,
     /// Whether the task's data has moved since the task ran. If so, the data is on `volume_node`, not on

@@ -118,7 +118,7 @@ pub fn finish_rotation(state: &mut ClusterState, at: ApplyContext, c: &FinishRoo
     cluster.root_ca_cert = rotation.ca_cert;
     cluster.root_ca_key = rotation.ca_key;
     cluster.root_rotation = None;
-    // The stored join tokens refer to the old root certificate.
+    // Drop the tokens of `skep swarm token`, because they refer to the old root certificate.
     cluster.join_tokens.clear();
     cluster.worker_token = c.worker_token.clone();
     cluster.manager_token = c.manager_token.clone();

@@ -117,8 +117,8 @@ fn trim_history(cron: &mut CronStatus, limit: u32) {
     });
 }
 
-/// Updates the service's cron status to match the service's labels and the swarm's labels. `before` is the
-/// previous schedule.
+/// Updates the service's cron status to match the schedule in the service's labels and the swarm's labels.
+/// `before` is the schedule that the service had before the labels changed.
 pub(super) fn sync_status(
     state: &ClusterState,
     at: ApplyContext,
@@ -133,7 +133,8 @@ pub(super) fn sync_status(
             service.job = service.job.filter(|_| is_job(&service.spec));
         }
         Some(_) if before == current => {}
-        // The schedule has changed. If the new schedule has times in the past, they must not count as missed.
+        // The schedule has changed. Mark everything up to now as handled, so that past times of the new
+        // schedule do not count as missed runs.
         Some(cron) => cron.last_handled = cron.last_handled.max(at.now),
         None => {
             service.cron = Some(CronStatus {

@@ -58,7 +58,8 @@ fn edited_shards(list: &Records<DenyShard>, now: Timestamp, c: &UpdateDenyList) 
         let shard = shards.entry(DenyShard::id_of(*network));
         let entries = shard.or_insert_with_key(unexpired);
         let expiry = entries.entry(*network).or_insert(expires_at);
-        // The later expiry wins, and a permanent ban stays permanent.
+        // If the network is already banned, the later expiry wins. If either ban is permanent (`None`), the
+        // result is permanent.
         *expiry = expiry.zip(expires_at).map(|(old, new)| old.max(new));
     }
     shards

@@ -17,8 +17,8 @@ use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
 use crate::{feature_level, unmigrated_nodes};
 
-/// Refuses a node if no existing node uses the same IP family for its data path. The new node could not reach
-/// any of them.
+/// Refuses a joining node if its data path address is IPv4 and those of all existing nodes are IPv6, or vice
+/// versa. The new node could not reach any other node.
 fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
     let data_path = |node: &Node| parse_ip(&node.data_path_address).or_else(|| parse_ip(&node.address));
     let Some(address) = data_path(node) else {
@@ -70,8 +70,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         (node.index, node.meta.created_at) = (former.index, former.meta.created_at);
         node.spec = NodeSpec {
             role: node.spec.role,
-            // The stricter availability wins, so `docker swarm join --availability` can only restrict the
-            // node.
+            // Of the old node's availability and the requested one, use the stricter. So
+            // `docker swarm join --availability` can only restrict the node.
             availability: former.spec.availability.max(node.spec.availability),
             ..former.spec.clone()
         };
@@ -153,8 +153,8 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         let cluster = Arc::make_mut(cluster);
         cluster.commit_proof_key.clone_from(&c.commit_proof_key);
         cluster.restored = Some(restored);
-        // This state may be old, and the lost managers may have reached a higher generation since it was
-        // saved. Using the current time as the new generation puts it above theirs too.
+        // The new generation number must exceed that of the lost managers, which may have raised theirs after
+        // this state was saved. So use at least the current time in seconds.
         let now_seconds = u64::try_from(at.now / SECOND).unwrap_or(0);
         cluster.generation = now_seconds.max(cluster.generation.max(c.after_generation) + 1);
         at.touch(&mut cluster.meta);
@@ -194,7 +194,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
             node.down_since = (new_state == NodeState::Down).then_some(at.now);
         }
         node.state = new_state as i32;
-        // A node becomes ready only by opening a session with a manager.
+        // The state `Ready` proves that the node has opened a session with a manager.
         node.had_session |= new_state == NodeState::Ready;
         node.imported_role = node.imported_role.filter(|_| !node.had_session);
     }

@@ -110,8 +110,9 @@ fn store_content(object: &mut SecretOrConfig, at: ApplyContext, data: &Bytes) {
     let revision = match known {
         Some(index) => object.old_contents.remove(index).revision,
         None => {
-            // Base the revision on the Raft index, because a restore can roll back `last_revision` but never
-            // reuses an index. The index alone is not unique, because the commands in one log entry share it.
+            // Base the revision number on the Raft index, so that no number is used twice. Restoring a backup
+            // can roll back `last_revision`, but never reuses an index. The index alone is not unique either,
+            // because the commands in one log entry share it.
             object.last_revision = at.index.max(object.last_revision + 1);
             object.last_revision
         }
@@ -123,8 +124,8 @@ fn store_content(object: &mut SecretOrConfig, at: ApplyContext, data: &Bytes) {
     });
 }
 
-/// Starts an update of the service that changes only the revisions of its secrets and configs. Unlike other
-/// updates, it does not rerun a job.
+/// Starts a service update in which only the revisions of the service's secrets and configs change. If the
+/// service is a job, this update does not rerun it, unlike other updates.
 fn roll_out(state: &mut ClusterState, at: ApplyContext, old: &Service) {
     let mut service = Service {
         previous_spec: Some(old.spec.clone()),

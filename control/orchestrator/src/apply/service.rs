@@ -163,8 +163,8 @@ pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Servic
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
-            // A client that read the service before the rollback must read it again, so that it cannot save
-            // the failed spec.
+            // Count the rollback as a user's change. A client that read the service earlier then gets a
+            // version conflict, and cannot write the failed spec back.
             service.user_version = at.index;
             service.update_progress = None;
             quarantine_vips(state, at, old, &service);
@@ -251,9 +251,9 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
     Ok(())
 }
 
-/// Refuses ports that another service publishes. Two services may share a mesh port if their floating IPs
-/// differ. Services without a floating IP count as having the same address. Services may always share a
-/// host-mode port, because their tasks can run on different nodes (swarmkit manager/controlapi/service.go
+/// Refuses ports that another service publishes. Two services may share a mesh port if their labels name
+/// different floating IPs, or if only one of them names a floating IP. Two services may also both publish a
+/// port in host mode, because their tasks can run on different nodes (swarmkit manager/controlapi/service.go
 /// `checkPortConflicts`).
 fn check_port_conflicts(
     state: &ClusterState,

@@ -97,8 +97,8 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => task_teardown::orphan_unreachable(state, at, id),
             TaskAction::Evict(id) => task_teardown::evict(state, at, id),
-            // `cron::run` refuses a second decision about the same run. The first decision stays, so the
-            // error is ignored.
+            // Ignore the error. `cron::run` refuses a second decision about the same scheduled run, and the
+            // first decision remains valid.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
                 volume_moves::advance(state, at, step);
@@ -283,8 +283,8 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &TaskId, allocator: 
     state.tasks.insert(id.clone(), Arc::new(task));
 }
 
-/// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips
-/// networks that are full.
+/// Connects a gateway task to the networks in `step.joined`, and disconnects it from those in `step.left`.
+/// Does not join a network that has no free address.
 fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, allocator: &mut AddressAllocator) {
     let task = state.tasks.get(&step.id);
     let Some(task) = task.filter(|t| is_gateway_task(t) && holds_addresses(t)) else {
@@ -426,7 +426,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         let container = task.status.container.take();
         task.status = reported.clone();
         task.status.container = task.status.container.or(container);
-        // Move `is_data_elsewhere` from the status to the task, because later reports replace the status.
+        // Take `is_data_elsewhere` out of the status and store it in the task itself, because the next report
+        // overwrites the status.
         let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
         if reported.state == TaskState::Running as i32 && task.ran_at.is_none() {
             task.ran_at = Some(at.now);

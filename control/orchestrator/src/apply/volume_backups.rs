@@ -159,8 +159,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelVolumeJob) -
     Ok(Applied::default())
 }
 
-/// Fails all unfinished jobs after a manager was restored from old data. Otherwise that manager could repeat
-/// a volume restore that finished long ago.
+/// Fails all unfinished volume jobs. Called after a manager was restored from an old state, where a job may
+/// look unfinished although it ended long ago. The manager could otherwise repeat a volume restore.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
 }
@@ -234,8 +234,8 @@ fn advance(
 }
 
 fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
-    // Ignore the backup if the volume's data was replaced after the job was created, or is not stored on the
-    // node.
+    // Ignore the backup if the volume's data was replaced after the job was created. Also ignore it if the
+    // volume is external, which means that its data is not stored on the node.
     if record.since > job.created_at || record.state() == VolumeState::External {
         return;
     }

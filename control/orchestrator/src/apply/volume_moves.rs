@@ -129,8 +129,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> App
     Ok(Applied::default())
 }
 
-/// Fails all unfinished moves after a manager was restored from old data, because it cannot know their
-/// progress.
+/// Fails all unfinished moves. Called after a manager was restored from an old state, because that manager
+/// cannot know how far the moves have progressed since.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     let ids: Vec<MoveId> = state.volume_moves.keys().cloned().collect();
     for id in ids {

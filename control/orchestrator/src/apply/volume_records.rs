@@ -1,4 +1,4 @@
-//! Stores volume records. `volume_data/records.rs` has the rules.
+//! Stores the managers' record of each volume (`VolumeRecord`). `volume_data/records.rs` has the rules.
 //!
 //! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `user_commands.rs` applies
 //! the `skep volume` commands. All of them change records through `lifecycle.rs`.

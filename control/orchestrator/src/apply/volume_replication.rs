@@ -189,7 +189,7 @@ fn update_recovery_points(replication: &mut VolumeReplication) {
     replication.recovery_points.push(newest);
     replication.recovery_points.dedup();
     if replication.recovery_points.len() > MAX_RECOVERY_POINTS {
-        // Drop the recovery point with the closest neighbours, which leaves the smallest gap.
+        // There are too many recovery points. Drop the one whose removal leaves the smallest gap in time.
         let gaps = replication
             .recovery_points
             .windows(3)

@@ -23,8 +23,9 @@ pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     names
 }
 
-/// The task's `hostname:`, expanded with the same values as on its node. If the template fails, the node
-/// rejects the task and says why.
+/// The task's `hostname:`, with its template expanded just as the task's node expands it. `None` if the host
+/// name is unset or too long, or if the expansion fails. A failed expansion makes the node reject the task
+/// and report the error.
 fn hostname(state: &ClusterState, task: &Task) -> Option<String> {
     let template = &task.spec.container.hostname;
     if template.is_empty() {

@@ -385,9 +385,9 @@ impl Catalog {
         }
     }
 
-    /// Updates the per-network task counts of the task's node. `delta` is 1 for an added task and -1 for a
-    /// removed task. If the task has secrets or configs or runs the gateway, the node is marked for
-    /// [`Catalog::update_host`] instead.
+    /// Updates the number of tasks that the task's node has on each network. `delta` is 1 for an added task
+    /// and -1 for a removed task. If the task has secrets or configs or runs the gateway, the node is instead
+    /// marked as dirty, so that [`Catalog::update_host`] recomputes it.
     fn count_task(&mut self, task: &Task, delta: isize, dirty: &mut DirtySet) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
@@ -439,8 +439,8 @@ impl Catalog {
     }
 }
 
-/// Records whether a node hosts the network `id`. Adds the network to `dirty` if its nodes now need different
-/// WireGuard keys.
+/// Records whether the node takes part in the network `id`. If that has changed and the network is encrypted,
+/// adds the network to `dirty`, because its nodes now need different WireGuard keys.
 fn set_host(
     networks: &mut Records<NetworkAssignments, NetworkId>,
     id: &NetworkId,

@@ -27,7 +27,8 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
         ));
     }
     if spec.is_node_local() {
-        // The Docker Engine on each node checks the other options.
+        // For a node-local network, only `--ingress` is checked here. Each node's Docker Engine checks the
+        // other options.
         return match spec.ingress {
             true => Err(invalid("Ingress network can only be global scope network")),
             false => Ok(()),

@@ -5,7 +5,8 @@
 //! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and
 //! `NAME.NETWORK` also work. The lookup tries the service's own stack first, then full service names, then
 //! aliases in other stacks. A name with a dot never matches an alias in another stack, because the name may
-//! refer to a host outside of the swarm. A name that `name_bindings.rs` has bound never leaves its stack.
+//! refer to a host outside of the swarm. Once a name has resolved in the service's own stack, it is never
+//! looked up in another stack (`name_bindings.rs`).
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,7 +88,7 @@ impl<'a> HostIndex<'a> {
     }
 
     /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up
-    /// on all joined networks.
+    /// on all networks that the gateway has joined.
     pub fn resolve_for_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostResolution> {
         let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
             let host = self
@@ -138,8 +139,9 @@ impl<'a> HostIndex<'a> {
         })
     }
 
-    /// Resolves a name that was not found on the networks of `service`. Returns `None` unless the name is
-    /// bound, which means that it may resolve only in the service's own stack (`name_bindings.rs`).
+    /// Resolves a name that was not found on the networks of `service`, if the name is *bound*. A bound name
+    /// may resolve only in the service's own stack (`name_bindings.rs`), and gives an error entry otherwise.
+    /// Returns `None` if the name is not bound.
     fn find_bound(
         &self,
         name: &str,
@@ -298,8 +300,9 @@ pub(super) fn hosts_in_labels(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// Lists all ways to split a name, in the same order as `dns/src/core/lookup.rs`. The unsplit name is first,
-/// then each split from the right.
+/// Lists all ways to split a host name into `NAME` and `NETWORK`, in the same order as
+/// `dns/src/core/lookup.rs`. The unsplit name comes first. Then the name is split at each dot, from right to
+/// left.
 pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

@@ -73,8 +73,9 @@ pub fn referenced_keys(spec: &ServiceSpec) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the names in the service's route labels that are bound to its stack. Names in the previous spec
-/// stay bound, in case of a rollback. A new service inherits the bindings of its stack.
+/// Returns the names in the service's route labels that are *bound*, so that they resolve only in the
+/// service's own stack. Names in the previous spec stay bound, in case of a rollback. A name is also bound if
+/// another service of the stack has bound it.
 fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     if is_gateway(&service.spec) {
         return Vec::new();
@@ -96,7 +97,8 @@ fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
 }
 
 /// Whether the service `owner` defines `name`, which appears in the labels of the service `user`. A
-/// definition counts only if it takes precedence over the definitions in other stacks.
+/// definition counts only if `owner` is in the same stack as `user`, or if `owner` is the gateway and the
+/// name is a middleware such as `auth@file`.
 fn provides(state: &ClusterState, owner: &Service, user: &Service, name: &RouteName) -> bool {
     let (bare, provider) = split_provider(&name.name);
     let is_defined =

@@ -79,8 +79,8 @@ impl NetworkAddresses {
                 .collect(),
             ..NetworkAddresses::default()
         };
-        // Add the quarantined addresses after the addresses in use. A quarantined address that has already
-        // been reused then stays marked as in use.
+        // This loop must run after `used` is filled, so that a quarantined address that was already reused
+        // stays marked as in use.
         for (address, entry) in state
             .quarantined
             .in_network(network_id)

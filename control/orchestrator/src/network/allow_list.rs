@@ -34,7 +34,7 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
 }
 
 /// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is
-/// set. An update that sets either label explicitly is left unchanged.
+/// true in `old`. Does nothing if `new` already has the allow label or the keep label.
 pub fn carry_over(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
     let should_keep = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
@@ -76,8 +76,9 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the
-/// number of new services.
+/// Checks that the swarm's default allow list fits into a message to a node, which has one copy for each
+/// service that uses the list. `networks` is the list's length. `added` is the number of services that are
+/// about to start using it.
 fn check_defaults(state: &ClusterState, networks: usize, added: usize) -> Result<(), Rejection> {
     if networks == 0 {
         return Ok(());

@@ -134,8 +134,8 @@ fn is_audited(spec: &ServiceSpec) -> bool {
     labels::flag(&spec.labels, AUDIT_LABEL) == Some(true)
 }
 
-/// A service's name, stack and ingress rules, for nodes that do not run its tasks. These nodes get no egress
-/// rules.
+/// Builds the policy assignment of a service for the nodes that do not run its tasks. It has the service's
+/// name, stack and ingress rules, but no egress rules.
 pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     WorkloadAssignment {
         name: spec.name.clone(),

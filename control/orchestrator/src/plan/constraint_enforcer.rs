@@ -55,9 +55,10 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
     }
 }
 
-/// Returns the spec to check the task against. This is normally the service's current spec, because some spec
-/// changes do not replace the task. A task that an update has yet to replace is checked against its own spec,
-/// so that evictions do not bypass the update's pace.
+/// Returns the spec whose constraints the task's node must meet, and that spec's version. This is normally
+/// the service's current spec, because some spec changes do not replace the task. A task that an update has
+/// yet to replace is checked against its own spec, so that evictions do not replace tasks faster than the
+/// update would.
 fn effective_spec<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled =
         |service: &Service| task.spec_version == service.spec_version || update::is_complete(service);

@@ -94,9 +94,10 @@ fn spread(rankings: &[Ranking]) -> Vec<Option<u32>> {
     primaries
 }
 
-/// Balances the addresses over the nodes. An address moves if an eligible node has at least two fewer
-/// addresses than its current node. The move with the largest gap goes first. Ties go to an address that has
-/// to move anyway, then to the newest address. Each move narrows a gap, so the loop ends.
+/// Balances the floating IPs over the nodes. An address moves if an eligible node has at least two fewer
+/// addresses than the address's current node. The move between the nodes whose counts differ most goes first.
+/// In a tie, an address that has to move anyway goes first, and then the newest address. Each move makes the
+/// counts more even, so the loop ends.
 fn balance(rankings: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -129,8 +130,8 @@ impl Ranking<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// Returns the address's active node under the current ranking: the highest-ranked owner that is still
-    /// eligible for first place.
+    /// Returns the first node in the address's stored failover order that is still eligible for first place
+    /// (in `candidates.preferred`).
     fn current_primary(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -141,8 +142,8 @@ impl Ranking<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Starts the new failover order with `first`, and appends the nodes of the old order. Nodes that are
-    /// eligible for first place come before the others.
+    /// Starts the new failover order with `first`, and appends the nodes of the old order. Among those, the
+    /// nodes in `candidates.preferred` come first.
     fn keep_owners(&mut self, first: Option<u32>) {
         let previous = self.address.owners.iter().copied();
         let (preferred, others): (Vec<u32>, Vec<u32>) = previous
@@ -151,9 +152,9 @@ impl Ranking<'_> {
         self.owners = first.into_iter().chain(preferred).chain(others).collect();
     }
 
-    /// Appends the remaining candidates to the failover order. Nodes that are eligible for first place come
-    /// before the others. If possible, addresses with the same first node get different second nodes, so that
-    /// they fail over to different nodes.
+    /// Appends the remaining candidates to the failover order. Those in `candidates.preferred` come first. If
+    /// possible, addresses with the same first node get different second nodes, so that they fail over to
+    /// different nodes.
     fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;

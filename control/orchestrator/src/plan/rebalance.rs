@@ -105,10 +105,12 @@ struct Branch<'a> {
     max: Option<(usize, &'a str)>,
 }
 
-/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another
+/// Finds a node that should give up a task. Placement preferences arrange the nodes in a tree, with the nodes
+/// as leaves. The chosen node is in a branch that has at least two more of the service's tasks than a sibling
 /// branch with free capacity.
 fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a NodeId> {
-    // For each path in the tree: the service's tasks below it, and whether a node below it has capacity.
+    // Maps each path in the tree of placement preferences to the number of the service's tasks below it, and
+    // to whether a node below it has free capacity.
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for info in nodes {
         let tasks = info.service_tasks(filters.service_id);

@@ -63,8 +63,8 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether `task` counts toward the restart attempts of `other`. That is the case if `task` failed, and both
-/// have the same spec version and job run.
+/// Whether `task` counts as one of the restart attempts that are allowed for `other`. That is the case if
+/// `task` failed, and both tasks have the same spec version and belong to the same job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && is_counted(task)
@@ -86,9 +86,9 @@ pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Op
     }
 }
 
-/// If the task ended during its own restart delay, for example because its image is missing, returns the end
-/// of that delay. The replacement is not created before this time. Otherwise the slot would be retried in a
-/// tight loop.
+/// Returns the time before which the task's replacement must not be created. This applies only to a task that
+/// ended during its own restart delay, for example because its image is missing. The replacement waits for
+/// the end of that delay, or the slot would be retried in a tight loop.
 pub fn delayed_until(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
     let was_waiting = reason == ReplaceReason::Ended && task.desired_state == TaskState::Ready as i32;
     task.start_not_before.filter(|at| was_waiting && *at > round.now)

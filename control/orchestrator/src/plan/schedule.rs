@@ -61,8 +61,8 @@ pub(super) fn schedule<'a>(
 }
 
 /// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest
-/// group comes first. Tasks whose volumes or data nodes differ are put in separate groups, because they may
-/// fit different nodes.
+/// group comes first. Tasks with different volumes, or with data on different nodes, are put in separate
+/// groups, because they may fit different nodes.
 fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut group_indexes = BTreeMap::new();
@@ -91,9 +91,10 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     groups
 }
 
-/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. The best nodes are those on
-/// which the service has no tasks and no recent failures. A node no longer qualifies once it gets a task, so
-/// each of the `count` least loaded of these nodes gets exactly one task.
+/// Fast path: tries to find one node for each of `count` tasks without scanning all nodes. The scheduler
+/// prefers nodes on which the service has no tasks and no recent failures. Each such node gets at most one
+/// task, because it then has a task of the service. So this function returns the `count` least loaded of
+/// these nodes, or `None` if there are too few.
 fn fast_path_nodes<'a>(
     state: &'a ClusterState,
     filters: &TaskFilters,

@@ -35,12 +35,13 @@ impl SkipCache {
         self.loads = self.loads.updated(state);
     }
 
-    /// Records that `plan` was made from `state`. From now on, services without a step in the plan are
-    /// skipped. The plan need not be empty, because in a busy swarm some service always needs work.
+    /// Records that `plan` was made from `state`. Services without a step in the plan may be skipped until
+    /// they change. The plan need not be empty, because in a busy swarm some service always needs work.
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
-        // A plan of this length may have been truncated.
+        // Do not update the cache if the plan may have been cut off at the step limit, or if the next round
+        // must sum a node's reservations again.
         if plan.steps.len() >= MAX_STEPS_PER_ROUND
             || actions().any(|action| self.needs_recount(&state, action))
         {
@@ -54,9 +55,9 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step, so that the next round must sum its
-    /// reservations again. `constraint_enforcer.rs` sums them only if the node differs from the cached state,
-    /// and it does not count tasks that start in the same round.
+    /// Whether the next round must sum a node's reservations again, because the node may be overbooked after
+    /// this step. `constraint_enforcer.rs` sums them only if the node differs from the cached state, and its
+    /// sum leaves out the tasks that start in the same round.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));

@@ -71,7 +71,8 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
 }
 
 /// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is
-/// running and healthy too. On a drained node, it is kept only if `current` can be scheduled.
+/// running and healthy too. If that older task is on a drained node, it is kept only if some node can take
+/// `current`.
 pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], current: &Task) {
     for task in slot.iter().filter(|t| should_run(t) && t.id != current.id) {
         if serves(round, current) || !serves(round, task) {

@@ -67,9 +67,9 @@ fn active_update(service: &Service) -> u64 {
     }
 }
 
-/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of
-/// the running update stay too, because they record the update's result. If N restart attempts are allowed,
-/// the last N failed attempts also stay.
+/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks that
+/// the current update created stay too, because the update's result is computed from them. If N restart
+/// attempts are allowed, the last N failed attempts also stay.
 fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize, service: &Service) {
     let Some((newest, older)) = slot.split_last() else {
         return;

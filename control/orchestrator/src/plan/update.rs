@@ -126,9 +126,9 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether this update still has to create a task in the slot. Also true if the slot lost its new task
-    /// within the `--update-monitor` period. `task` is the slot's current task, or its newest task if the
-    /// slot is vacant.
+    /// Whether this update still has to create a task in the slot. Also true if the task that the update
+    /// created there had to stop, without having failed, within the `--update-monitor` period. `task` is the
+    /// slot's current task, or its newest task if the slot is vacant.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_proceed() {
             return false;
@@ -274,7 +274,8 @@ pub fn is_complete(service: &Service) -> bool {
 }
 
 /// Whether the slot is still waiting for a task to come up, after this update or an earlier one stopped the
-/// slot's old task. Also true if the update's new task was lost with its node, and `task` replaces it.
+/// slot's old task. Also true if the task that the update created was lost with its node before it ran, and
+/// its replacement `task` has not come up yet.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     settled_at(task).is_none() && newest.is_some_and(|t| settled_at(t).is_none())

@@ -124,7 +124,8 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         if !status.error.is_empty() {
             return Some(format!("{name}: {}", status.error));
         }
-        // Once the target has everything, the move no longer needs the source.
+        // The move always needs its target node. It needs the source node only until the target has all data,
+        // and not at all in a failover.
         let is_needed =
             *id == volume_move.to || !volume_move.target.is_complete && volume_move.recovery_point.is_none();
         if is_needed && !state.may_run(id) {
@@ -157,8 +158,8 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         .or_else(|| group.unschedulable_reason(to, &[]))
 }
 
-/// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before
-/// the tasks had to stop is allowed to finish.
+/// Replaces each task that uses these volumes on the node, regardless of its restart policy. Tasks of jobs
+/// are not stopped: they may finish first.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a NodeId, names: &'a [String]) {
     let state = round.state;
     for task in local_volumes::live_users(state, node_id, names)

@@ -41,8 +41,8 @@ pub struct DecisionTree {
 }
 
 impl DecisionTree {
-    /// Adds a node under the path `branches`. `tasks` counts the service's tasks on the node. `rank` is
-    /// `None` if the node is full.
+    /// Adds a node to the tree. `branches` is its path: the node's value for each placement preference.
+    /// `tasks` is the number of the service's tasks on the node. `rank` is `None` if the node is full.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
         let Some((first, rest)) = branches.split_first() else {

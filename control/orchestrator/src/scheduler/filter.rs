@@ -100,8 +100,9 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
     format!("no suitable node ({})", texts.join("; "))
 }
 
-/// Returns the filter that keeps the task off all nodes but `pin`: `Volume` or `Import`. An imported task
-/// with local volumes gets `Volume`, because its volumes still tie it to the node after its first start.
+/// Returns the filter to report as the reason why the task may run only on the node `pin`: `Volume` or
+/// `Import`. A task that was imported from Docker Swarm and has local volumes gets `Volume`, because its
+/// volumes still tie it to the node after its first start.
 pub fn pin_filter(state: &ClusterState, task: &Task, pin: &NodeId) -> Filter {
     let is_imported = imported_services::pinned_node(state, task) == Some(pin);
     match is_imported && local_volumes::task_volumes(state, task).is_empty() {
@@ -120,8 +121,8 @@ pub struct TaskFilters<'a> {
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
-    /// The node with the task's data, if `skep.volume.unpin` lets the task run there despite constraints that
-    /// pin it to another node.
+    /// The node that has the task's data. Set only if `skep.volume.unpin` lets the task run there although
+    /// the task's constraints name another node.
     unpinned_on: Option<&'a NodeId>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,

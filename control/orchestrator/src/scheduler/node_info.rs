@@ -73,7 +73,7 @@ impl<'a> NodeInfo<'a> {
     pub fn add(&mut self, task: &Task, generic: &[GenericResource]) {
         let load = Arc::make_mut(&mut self.load);
         let (nano_cpus, memory) = reserved(&task.spec);
-        // Saturate, because a node may report any capacity.
+        // Use saturating arithmetic, because the capacity comes from the node's report and may be any number.
         load.nano_cpus = load.nano_cpus.saturating_sub(nano_cpus);
         load.memory = load.memory.saturating_sub(memory);
         load.generic.take(generic);

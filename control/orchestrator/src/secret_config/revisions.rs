@@ -24,10 +24,12 @@ pub fn revision_in(spec: &TaskSpec, kind: SecretOrConfigKind, id: &SecretOrConfi
     found.map(|(_, reference)| reference.revision)
 }
 
-/// Pins the references in a service's new spec. `old` is the service before the update.
+/// Pins each reference to a secret or config in a service's new spec to one revision. `old` is the service
+/// before the update.
 ///
-/// The service gets the current content if a client has sent it since the service's last update. Otherwise
-/// the service keeps its content, so that scaling a service does not undo its rollback.
+/// The service gets the current revision if a client has written the secret or config since the service's
+/// last update. Otherwise the service keeps the revision that it has, so that scaling a service does not undo
+/// its rollback.
 pub fn pin(state: &ClusterState, old: Option<&Service>, spec: &mut ServiceSpec) {
     set_revisions(state, spec, |kind, object, _| {
         let old = old.filter(|old| old.user_version > object.written_index)?;
@@ -41,8 +43,8 @@ pub fn replace_missing(state: &ClusterState, spec: &mut ServiceSpec) {
     set_revisions(state, spec, |_, _, revision| Some(revision));
 }
 
-/// Sets each reference to the revision that `choose` returns. Falls back to the current revision if that
-/// content does not exist.
+/// Sets each of the spec's references to a secret or config to the revision that `choose` returns. Uses the
+/// current revision if `choose` returns `None` or a revision that is no longer stored.
 fn set_revisions(
     state: &ClusterState,
     spec: &mut ServiceSpec,

@@ -89,8 +89,8 @@ pub fn position<K: Borrow<Q>, V, Q: Ord + ?Sized>(links: &[Link<K, V>], prefix: 
     first + links[first..].iter().take_while(is_before).count()
 }
 
-/// Adds an entry, and returns the replaced entry with the same key. The caller must split `links` if it has
-/// grown too long.
+/// Adds an entry. If an entry with the same key exists, replaces it and returns the old entry. The caller
+/// must split `links` if it has grown too long.
 pub fn insert<K: Ord + Clone, V: Clone>(
     links: &mut Vec<Link<K, V>>,
     entry: Link<K, V>,

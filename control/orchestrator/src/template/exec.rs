@@ -220,7 +220,7 @@ impl Executor<'_> {
                 let variable = variable.ok_or_else(|| {
                     self.fail(operand.at, &operand.source, format!("undefined variable: {name}"))
                 });
-                // Copy only the field. The variable may be much larger.
+                // Clone only the selected field, not the whole variable, which may be much larger.
                 let value = self.resolve_fields(operand, &variable?.1)?;
                 return self.count(operand, value);
             }

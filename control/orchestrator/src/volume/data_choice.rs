@@ -63,8 +63,8 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The chosen node must be up. This choice discards the standby copy, which may be the only
-            // reachable data while the chosen node is down.
+            // The chosen node must be up. Choosing its data discards the standby copy, which may be the only
+            // reachable data while the node is down.
             if !state.may_run(&choose.node_id) {
                 return Err(format!(
                     "node {reference} is down: start it first, or choose other data"
@@ -95,8 +95,8 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<NodeId, String> {
     }
 }
 
-/// Restores the standby copy to the volume's node if that node is healthy. Otherwise fails over to the
-/// standby node.
+/// Builds the change that makes the standby copy the volume's data. If the volume's node is ready and can
+/// read its volumes, the copy is restored to that node. Otherwise the volume fails over to the standby node.
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
         lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no standby", record.name))?;

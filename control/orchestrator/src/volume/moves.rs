@@ -131,7 +131,8 @@ impl<'a> VolumeUsers<'a> {
             volumes.extend(user.volumes.iter().cloned());
             tasks.push(user.task.clone());
         }
-        // Whether the task mounts a path inside `dir`, or lists a parent of `dir`, but does not list `dir`.
+        // Whether the task uses data in `dir` although its label `skep.volume.folders` does not list `dir`.
+        // The task may mount a path inside `dir`, or its label may list a parent of `dir`.
         let touches = |user: &&VolumeUser, dir: &String| {
             let mut inside = bind_mounts::bind_sources(&user.task.spec);
             let is_inside = inside.any(|source| bind_mounts::is_within(source, dir));
@@ -156,8 +157,8 @@ impl<'a> VolumeUsers<'a> {
     }
 }
 
-/// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
-/// to bring them together.
+/// Returns the names of the task's volumes, without those that are tied to another node than `node_id`. A
+/// waiting task may have volumes on several nodes, and a move must be able to bring them together.
 fn volumes_on(state: &ClusterState, task: &Task, node_id: &NodeId) -> BTreeSet<String> {
     let mut names = local_volumes::task_volumes(state, task);
     if !local_volumes::is_live(task) {
@@ -171,7 +172,8 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &NodeId) -> BTreeSet<S
 }
 
 /// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The
-/// service's data could be on any node, but its volumes still belong together.
+/// service's volumes must move together even though no real task mounts them. Returns `None` if the service
+/// is global, is not tied to its data, or has its data on another node.
 fn placeholder_task(state: &ClusterState, service: &Service, node_id: &NodeId) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement_labels::stays_with_data(service) {
         return None;
@@ -264,8 +266,8 @@ impl MoveGroup<'_> {
         {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
-        // If services last used the volume on another node, the data here may be stale. A move would then
-        // overwrite the valid data.
+        // Refuse the move if no real task here uses the volume, and services last used it on another node.
+        // The data here may be stale, and moving it could overwrite the valid data.
         let to = local_volumes::only_node(self.state, volume)?;
         let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {

@@ -1,6 +1,6 @@
-//! Determines which local volumes a task uses, finds their records, and lists the nodes that the task must
-//! avoid during a move or a restore. Also decides when a constraint is ignored in favor of moved data
-//! (`skep.volume.unpin`). `volume/moves.rs` decides what can be moved.
+//! Determines which local volumes a task uses, finds the managers' `VolumeRecord` for each, and lists the
+//! nodes that the task must avoid during a move or a restore. Also decides when a constraint is ignored in
+//! favor of moved data (`skep.volume.unpin`). `volume/moves.rs` decides what can be moved.
 
 use std::collections::BTreeSet;
 
@@ -54,8 +54,9 @@ pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether the task uses one of these volumes, on any node. A bind mount counts even without the label
-/// `skep.volume.folders`, because a deployment may remove the label in the middle of a move.
+/// Whether the task uses one of these volumes, on any node. `volumes` may also name directories. A bind mount
+/// of such a directory counts even if the label `skep.volume.folders` does not list it, because a deployment
+/// may remove the label in the middle of a move.
 pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
     let is_moved = |source: &str| volumes.iter().any(|dir| bind_mounts::is_within(source, dir));
     task_volumes(state, task)
@@ -110,9 +111,11 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
         .map(|node| &**node)
 }
 
-/// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no
-/// data behind. Such a task is tied to a node only if it has the label `skep.volume.affinity`, or if it
-/// shares a volume that has a record.
+/// Whether the task must run on the node that has its data. This applies only to services with local volumes
+/// or data directories, and not if `skep.volume.affinity` is false. A task that can write to its data is
+/// always tied to the node. A task with only read-only mounts creates no data, so it is tied in just two
+/// cases: the service has the label `skep.volume.affinity`, or the managers' `VolumeRecord` of one of the
+/// task's volumes lists the task's slot as a user.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes =
         || local_mounts(task).any(|mount| !mount.read_only) || labelled_dirs(state, task).next().is_some();

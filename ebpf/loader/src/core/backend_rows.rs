@@ -2,8 +2,8 @@
 //! client gets the best one. Also limits the rows and tasks per port. `ebpf/common/src/rendezvous_hash.rs`
 //! computes one row, and `ebpf/programs/src/mesh.rs` uses the row.
 //!
-//! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed
-//! task changes only the rows that it was in.
+//! Each row ranks the tasks by rendezvous hash. Adding or removing a task changes only the rows that list
+//! that task.
 
 pub use skep_ebpf_common::rendezvous_hash::Candidate;
 use skep_ebpf_common::rendezvous_hash::Ranking;

@@ -34,8 +34,8 @@ pub struct Candidate {
     pub is_reversed: bool,
 }
 
-/// Whether eviction is needed. The threshold is slightly below `limit`, because flows end all the time, so
-/// that even an overloaded table is rarely completely full.
+/// Whether flows must be evicted. The threshold is slightly below `limit`: flows end all the time, so even an
+/// overloaded table is rarely completely full.
 pub fn is_full(flows: usize, limit: usize) -> bool {
     flows >= limit - limit / 64
 }

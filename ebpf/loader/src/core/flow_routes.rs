@@ -12,13 +12,13 @@ use skep_ebpf_common::{
 
 use crate::core::backend_rows::{self, Candidate};
 
-/// How long a route lasts without another announcement, in seconds. A node that drops out of a flow's row
-/// gets no more announcements, but searches may visit it for another [`SETTLE_TIME_S`]. Its routes must last
-/// that long.
+/// How long a route lasts without another announcement, in seconds. A node that is no longer in a flow's row
+/// (its ranked list of tasks) gets no more announcements for the flow. But the entry node's search may still
+/// send the flow's packets to that node for [`SETTLE_TIME_S`], so the route must last that long.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
 /// Returns the key of a flow's route, with `dedicated` unset. Returns `None` if a single forged packet could
-/// have created the flow. Such a flow must not create state on other nodes.
+/// have created the flow, because such a flow must not create state on other nodes.
 pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     let is_active = is_open(value) || value.forward & SUSTAINED != 0;
     (key.kind == FLOW_MESH && is_active).then_some(RouteKey {
@@ -67,7 +67,8 @@ impl Service {
     /// flow's task on this node. The result is empty if that task is first in the flow's row.
     ///
     /// The receivers are the nodes that rank above this node in the row, because the flow's packets may reach
-    /// them first. If the row does not list the task, this node also announces the flow to itself.
+    /// those nodes before this one. If the row does not list the task, this node also announces the flow to
+    /// itself.
     pub fn announcements(
         &mut self,
         port: &PublishedValue,

@@ -26,8 +26,8 @@ impl FreeList {
         Self { free }
     }
 
-    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so that large gaps are
-    /// not fragmented.
+    /// Allocates `length` consecutive slots, and returns the index of the first one. Uses the smallest gap
+    /// that is large enough, so that large gaps are not fragmented.
     pub fn take(&mut self, length: u32) -> Option<u32> {
         if length == 0 {
             return Some(0);

@@ -141,9 +141,9 @@ pub fn network_order(address: Ipv4Addr) -> u32 {
 
 /// Builds the contents of `OWN_ADDRESSES`.
 ///
-/// On its active node, a floating IP is also an uplink address. The floating IP's entry then wins. If a
-/// floating IP's interface is missing from `macs`, the interface does not exist, and the entry gets the
-/// ifindex 0.
+/// On its active node, a floating IP is also an uplink address. In that case, the entry for the floating IP
+/// replaces the entry for the uplink address. If a floating IP's interface is missing from `macs`, the
+/// interface does not exist, and the entry gets the ifindex 0.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = flag_if(tables.uplinks.len() > 1, OWN_MULTIHOMED);
     let uplink_addresses = tables.uplinks.iter().flat_map(|uplink| {
@@ -239,8 +239,8 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
 fn add_services(contents: &mut Contents, tables: &Tables) {
     for service in &tables.services {
         let vip = endpoint_key(service.vni, service.vip);
-        // Sorting keeps the slots stable. A backend without an endpoint is skipped, because it is
-        // unreachable.
+        // Sort the backends, so that the same backends always get the same slots in `BACKENDS`. Skip a
+        // backend without an endpoint, because it is unreachable.
         let backends: BTreeSet<(Address, u32)> = service
             .backends
             .iter()
@@ -359,7 +359,7 @@ pub fn address(ip: IpAddr) -> Address {
 
 fn mask(subnet: IpNet) -> Address {
     match (subnet, address(subnet.netmask())) {
-        // The mask also covers the prefix of IPv4-mapped addresses.
+        // IPv4 addresses are stored as `::ffff:a.b.c.d`, so the mask must also cover the first 96 bits.
         (IpNet::V4(_), mask) => Address {
             words_be: [u32::MAX, u32::MAX, u32::MAX, mask.words_be[3]],
         },

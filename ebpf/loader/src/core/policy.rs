@@ -143,8 +143,9 @@ fn set_flags(contents: &mut Contents) {
     }
 }
 
-/// Converts the networks to prefixes. A lookup finds only the longest prefix, so each prefix also gets the
-/// ports of the networks that contain it.
+/// Converts the networks in egress rules to entries of `EGRESS_NETWORKS`. A lookup finds only the longest
+/// matching prefix, so each entry also gets the allowed ports of the larger networks that contain its
+/// network.
 fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks {
     let mut entries = EgressNetworks::new();
     // The map is sorted, so each network comes before its subnets.

@@ -93,8 +93,8 @@ impl<'a> SlotAllocator<'a> {
         Some(Slot::New(base))
     }
 
-    /// Forgets the list of `length` tasks at `base`, which the caller will overwrite. An empty list occupies
-    /// no slot, so another list may have the same base.
+    /// Forgets the list of `length` tasks at `base`, which the caller will overwrite. `base` alone does not
+    /// identify the list: an empty list occupies no slot, so it may have the same base as another list.
     pub fn forget_list(&mut self, base: u32, length: u32) {
         let lists = &mut self.written.lists;
         lists.retain(|list, other| (*other, list.len() as u32) != (base, length));
@@ -113,8 +113,9 @@ impl<'a> SlotAllocator<'a> {
     }
 }
 
-/// Chooses the tables that get space. Prefers the tables with the most tasks, and then tables that are
-/// already written. A service with a single task needs no table.
+/// Chooses the lookup tables that get space in `ROWS`. Prefers the tables with the most tasks. Among tables
+/// with equally many tasks, prefers those that are already in the kernel. A service with a single task needs
+/// no table.
 fn choose<'a>(groups: &'a [Group<'_>], written: &ArrayContents) -> BTreeSet<&'a RowInputs> {
     let all = groups.iter().map(|group| &group.ranked);
     let all: BTreeSet<&RowInputs> = all.filter(|ranked| ranked.candidates.len() > 1).collect();

@@ -8,7 +8,7 @@ pub const BYTES_PER_FLOW: u64 = 229;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
 const MAX_FLOWS: u32 = 1 << 23;
-/// The flow tables may use the node's memory divided by this number, which is 0.25 %.
+/// The flow tables may use 1/400 (0.25 %) of the node's memory.
 const MEMORY_DIVISOR: u64 = 400;
 
 /// Size of the table of established flows on a node with this many bytes of memory.
@@ -23,16 +23,17 @@ pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
-/// Size of the table of flow routes, which locate flows that are not on the node that their hash selects.
-/// Each such flow has up to five routes in the swarm. Two slots per flow are still enough: most flows need
-/// routes only after a service has grown a lot, and then the routes are spread over many nodes.
+/// The size of the table of flow routes. A route locates a flow that is not on the node that its hash
+/// selects. Such a flow has up to five routes, on different nodes. Yet twice `max_flows` is enough for each
+/// node: most flows need routes only after a service has grown a lot, and the routes are then spread over
+/// many nodes.
 pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
 /// The size of the ring buffer for `skep flows`, in bytes. It has space for the samples of about 100,000
-/// packets per second on each CPU. It also has space for the first ordinary and the first rare packets after
-/// each read, which are all reported (`ebpf/programs/src/flow_sampler.rs`).
+/// packets per second on each CPU. After each read by user space, the programs also report a burst of packets
+/// without sampling (`ebpf/programs/src/flow_sampler.rs`). The buffer has space for that burst too.
 pub fn sample_buffer_size(processors: usize) -> u32 {
     const BYTES_PER_CPU: u32 = 1 << 14;
     let all = u32::try_from(processors)

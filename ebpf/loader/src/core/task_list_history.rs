@@ -43,7 +43,7 @@ pub fn update(old: &[TaskValue], tasks: &[TaskValue], version: u32, now_s: u32) 
         ..*task
     }));
     records.extend(retired.iter().filter(|task| is_recent(task.until, now_s)));
-    // Truncating drops the oldest records, because they are last.
+    // If the list is too long, drop the oldest retired records, which are at its end.
     records.truncate(MAX_TASKS);
     Some(records)
 }

@@ -78,8 +78,8 @@ impl Datapath {
     }
 
     /// Finds programs that are no longer attached, so that the next [`Datapath::sync`] attaches them again. A
-    /// filter is deleted with its qdisc, and an interface may be re-created with the same index. Containers'
-    /// interfaces are not checked.
+    /// program is lost if the qdisc of its tc filter is deleted, or if its interface is re-created with the
+    /// same index. Containers' interfaces are not checked.
     ///
     /// # Errors
     /// When the kernel refuses the check.
@@ -121,8 +121,9 @@ impl Datapath {
     ) -> Result<(), DatapathError> {
         let desired = self.desired_points(tables);
         if let Some(previous) = &self.previous {
-            // Until `open_gate`, the new programs pass every packet to the next program. So attach them only
-            // to interfaces that still have an old program to handle the packets.
+            // Until `open_gate` activates them, the new programs pass every packet on to the next program. So
+            // attach them for now only to the interfaces that still have an old program to handle the
+            // packets.
             let gated = desired.intersection(&previous.points).copied().collect();
             self.attach_all(gated, report);
             self.maps.open_gate()?;

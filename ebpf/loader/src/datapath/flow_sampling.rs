@@ -79,7 +79,7 @@ impl Datapath {
             window,
             alive_token: Arc::downgrade(&self.alive_token),
         };
-        // From here on, an error drops `watch`, which stops the sampling.
+        // If a step fails from here on, `watch` is dropped, which stops the sampling.
         program_loader::load_into_slot(&mut self.object, "watch_v6", WATCH_V6, &mut watch.programs)?;
         Ok(watch)
     }

@@ -71,8 +71,8 @@ impl FlowTables {
             expired,
             ..FlowReport::default()
         };
-        // Collect the open TCP flows that did not fit into the established table. UDP flows are left out,
-        // because the eBPF programs move them when the client sends its next packet.
+        // Collect the open TCP flows that did not fit into the established table, to move them there below.
+        // UDP flows are left out, because the eBPF programs move them when the client sends its next packet.
         let mut waiting = Vec::new();
         for table in &self.half_open.0 {
             let (left, expired) = expire(table, now_s, |key, value| {

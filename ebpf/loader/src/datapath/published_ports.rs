@@ -29,8 +29,9 @@ struct GroupLocation {
 impl Datapath {
     /// Writes the published ports. A packet sees either the old or the new tasks of a port.
     ///
-    /// Returns the keys that [`Self::withdraw`] must keep. If [`groups`] refuses a port, its key is left out,
-    /// so the port is withdrawn. Its old entry would otherwise keep sending clients to removed tasks.
+    /// Returns the keys that [`Self::withdraw`] must keep. If [`groups`] refuses a port, the port's key is
+    /// left out, so that the port is withdrawn. Otherwise, its old entry would keep sending clients to
+    /// removed tasks.
     pub(super) fn publish(
         &mut self,
         tables: &Tables,
@@ -38,8 +39,8 @@ impl Datapath {
     ) -> Result<BTreeSet<PublishedKey>, DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
-        // Take the cached contents of the arrays. If this sync fails, the cache stays empty, and the next
-        // sync rewrites everything.
+        // Move the cached contents of `TASKS` and `ROWS` out of `self`. If this sync fails, the cache thus
+        // stays empty, and the next sync rewrites all task lists and lookup tables.
         let written = std::mem::take(&mut self.written);
         let mut slots = SlotAllocator::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
@@ -73,8 +74,8 @@ impl Datapath {
                 .filter_map(|(key, _)| self.maps.published.actual.get(key));
             let Some(port) = actual.max_by_key(|port| port.version) else {
                 if self.previous.is_some() {
-                    // During an upgrade, the port's history is in the previous layout's maps, which are not
-                    // read. So assume that its task list has just changed.
+                    // During an upgrade, the history of the port's task list is in the previous layout's
+                    // maps, which this code does not read. So assume that the list has just changed.
                     group.version = task_list_history::next_version(0, now);
                 }
                 continue;

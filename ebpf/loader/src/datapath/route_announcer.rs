@@ -90,8 +90,8 @@ impl FlowRoutes {
     /// The active flows with their tasks' addresses, grouped by the dialed address and port.
     fn flows_by_port(&self) -> Result<BTreeMap<PublishedKey, Vec<(RouteKey, Address)>>, DatapathError> {
         let mut flows: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // Read the half-open tables first. Flows move from there to the established table, so a flow that
-        // moves during the scan is not missed.
+        // Read the half-open tables before the established table. Flows move in that direction, so a flow
+        // that moves during the scan is not missed.
         for table in self.flows.half_open.0.iter().chain([&self.flows.established]) {
             table.walk(|key, value| {
                 if let Some(route) = route_key(&key, &value) {
@@ -154,8 +154,8 @@ impl FlowRoutes {
     /// # Errors
     /// When a map cannot be read or written.
     pub fn expire(&self, now: Duration) -> Result<usize, DatapathError> {
-        // Expire nothing right after a start, because this agent does not yet know which other agents are
-        // down.
+        // Let no route expire right after this agent has started. Routes must be kept while their node's
+        // agent is down, and this agent does not yet know which agents are down.
         if now < self.opened_at + Duration::from_secs(ROUTE_TTL_S.into()) {
             return Ok(0);
         }

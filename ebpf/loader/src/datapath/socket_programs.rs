@@ -13,7 +13,7 @@ impl Datapath {
             if cgroup::is_attached(&self.pins, group)
                 && let Some(problem) = self.attach_group(group)
             {
-                // The next sync retries and reports the problem.
+                // The next sync tries again to attach the programs, and reports the problem.
                 tracing::debug!(?problem, "the previous agent's socket programs stay attached");
             }
         }

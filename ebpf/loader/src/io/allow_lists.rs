@@ -23,8 +23,8 @@ pub struct AllowedSets {
     map: PrefixMap<AllowedKey, u32>,
     /// The sets that are in the kernel, by set number.
     actual: BTreeMap<u32, BTreeSet<Prefix>>,
-    /// Maps the contents of each set to its number. The keys have their set number cleared, so that equal
-    /// sets match.
+    /// Maps the contents of each set to the set's number. In these contents, the number in each `AllowedKey`
+    /// is cleared, so that two sets with the same networks compare equal.
     numbers: BTreeMap<BTreeSet<Prefix>, u32>,
 }
 
@@ -62,7 +62,8 @@ impl AllowedSets {
             .unwrap_or(0);
         for prefix in prefixes(number, networks) {
             self.map.insert(prefix, 1)?;
-            // Record each entry at once, so that `prune` removes a partial set after a failure.
+            // Add each entry to `actual` as soon as it is written. If a later insert fails, `prune` can then
+            // remove the incomplete set.
             self.actual.entry(number).or_default().insert(prefix);
         }
         self.numbers.insert(contents, number);

@@ -56,8 +56,8 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
     Ok(())
 }
 
-/// Replaces an attached program. Returns `false` if the attachment no longer exists. A new interface with the
-/// same index is not touched.
+/// Replaces an attached program. Returns `false` if the attachment no longer exists. If the interface was
+/// re-created with the same index, nothing is attached to the new interface.
 pub fn replace(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<bool, AttachError> {
     match attachment.hook {
         Hook::Tcx => replace_link(object, &attachment.path(pins), attachment.point),

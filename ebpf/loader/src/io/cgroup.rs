@@ -86,7 +86,7 @@ pub fn is_attached(pins: &Path, group: Group) -> bool {
 /// Updates or creates the group's pinned links. After an error, some programs may be attached, and the next
 /// call completes the rest.
 pub fn attach(object: &mut Ebpf, pins: &Path, group: Group) -> Result<(), CgroupError> {
-    // Load all programs first, so that a verifier error attaches none.
+    // Load all programs before attaching any, so that none is attached if the verifier rejects one of them.
     for &(program, call) in group.programs() {
         load(object, pins, program, call)?;
     }

@@ -65,8 +65,8 @@ impl HalfOpenTables {
         Ok(Self([connections?, datagrams?, inside?, busy?]))
     }
 
-    /// Returns the half-open table for this flow's kind and protocol. Never returns the table for flows over
-    /// their quota.
+    /// Returns the half-open table for this flow's kind and protocol. Never returns `HALF_OPEN_BUSY`, the
+    /// table for UDP flows that exceed their sender's quota.
     pub fn table_for(&self, key: &FlowKey) -> &FlowTable {
         &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
     }
@@ -84,9 +84,9 @@ pub fn is_readable(layout: u32) -> bool {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyStats {
     pub flows: u64,
-    /// Flows that were not copied, usually because a packet had already migrated them.
+    /// The number of flows that were not copied, usually because an eBPF program had already copied them.
     pub skipped: u64,
-    /// Established flows that did not fit into the established table.
+    /// The number of established flows that did not fit into the established table.
     pub overflowed: u64,
 }
 

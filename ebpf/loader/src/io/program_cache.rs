@@ -80,8 +80,8 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
             Err(error) => tracing::warn!(error = %chain(&error), "the eBPF programs are loaded again"),
         }
     }
-    // Remove the programs before the hash, so that no program is ever pinned beside the hash of another
-    // build.
+    // Remove the pinned programs before replacing the directory that records their build's hash. A program is
+    // thus never pinned beside the hash of another build.
     with_prefix(pins, PROGRAM_PREFIX)?.try_for_each(|pin| bpffs::remove(&pin))?;
     with_prefix(pins, STAMP_PREFIX)?.try_for_each(|old| bpffs::remove_directory(&old))?;
     bpffs::prepare(&stamp)?;
@@ -113,8 +113,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    // Collect the ids of the maps that have a pin. Names cannot be compared, because the kernel truncates
-    // them. In `pins`, exactly the names that begin with an uppercase letter are maps.
+    // Collect the ids of the maps that have a pin. Maps must be compared by id, because the kernel truncates
+    // their names. In the directory `pins`, only the pins of maps begin with an uppercase letter.
     let map_pins = bpffs::list(pins)?.into_iter();
     let pinned: BTreeSet<u32> = map_pins
         .filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))
@@ -124,8 +124,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for id in ids {
         let info = MapInfo::from_id(id)?;
         let name = info.name_as_str().unwrap_or_default();
-        // Skip the constants (`.rodata`): the hash covers them, and they never change. Also skip maps that
-        // already have a pin.
+        // Skip the constants (`.rodata`), because the cache's hash covers them and they never change. Also
+        // skip maps that already have a pin.
         if name.starts_with(".rodata") || pinned.contains(&id) {
             continue;
         }

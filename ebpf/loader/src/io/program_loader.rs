@@ -124,8 +124,8 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let half_open = half_open_flows(source.max_flows);
     // The sample buffer has a minimum size, so an unknown CPU count is harmless.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    // The cache key must cover all settings below, except the size of `SAMPLES`, which no cached program
-    // uses.
+    // `settings` is part of the program cache's key. It must cover everything that is set on the loader
+    // below, except the size of `SAMPLES`, which no cached program uses.
     let settings = format!(
         "{:?}",
         (config, cookie, source.max_flows, gated, source.previous_flows)

@@ -22,8 +22,8 @@ const DELETE: c_int = 3;
 const LOOKUP_BATCH: c_int = 24;
 /// BPF_NOEXIST: insert only if the key is absent (linux/bpf.h).
 const NOEXIST: u64 = 1;
-/// The initial number of entries to read per system call. The kernel returns ENOSPC if one hash bucket has
-/// more.
+/// The initial number of entries to read per system call. The kernel returns ENOSPC if a single hash bucket
+/// has more entries than were requested.
 const BATCH_SIZE: u32 = 4096;
 const MAX_BATCH_SIZE: u32 = 1 << 20;
 
@@ -115,8 +115,8 @@ impl<K: Pod, V: Pod> RawMap<K, V> {
         self.max_entries
     }
 
-    /// The map's kernel memory in bytes. Before Linux 6.4 (`map_mem_usage`), this is an estimate that ignores
-    /// the contents.
+    /// The map's kernel memory in bytes. Before Linux 6.4 (`map_mem_usage`), the kernel reports only an
+    /// estimate, which does not depend on the map's contents.
     pub fn memory(&self) -> Result<u64, RawMapError> {
         let failed = |source| RawMapError::Memory {
             path: self.path.clone(),

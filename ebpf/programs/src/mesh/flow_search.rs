@@ -2,8 +2,8 @@
 //! flow's row during the last [`skep_ebpf_common::SETTLE_TIME_S`] seconds, and returns to the entry node
 //! after each miss.
 //!
-//! With rendezvous hashing, the n-th task enters a given row with a probability of `COLUMNS / n`. The number
-//! of visits therefore grows only with the logarithm of the factor by which the service grew.
+//! With rendezvous hashing, a service's n-th task enters a given row with a probability of `COLUMNS / n`. If
+//! a service grows by a factor of k, the number of nodes to visit is therefore only proportional to log(k).
 
 use skep_ebpf_common::{COLUMNS, is_recent};
 
@@ -24,8 +24,8 @@ pub mod phase {
     pub const OTHER_HISTORY: u8 = 5;
     /// The flow is new. The first node of the row that can accept the flow opens it.
     pub const OPEN: u8 = 6;
-    /// Like `OPEN`, but for nodes whose agent is down. Their tasks are probably running, but a failure
-    /// would go unreported.
+    /// Like `OPEN`, but tries the nodes whose agent is down. Their tasks are probably running, but nobody
+    /// would report it if one of them failed.
     pub const OPEN_SILENT: u8 = 7;
     /// No node of the row accepted the flow. The row's first node now chooses a task from its own task list,
     /// which may be newer than the entry node's.
@@ -108,8 +108,9 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
     Some(())
 }
 
-/// Moves the cursor to an older version of the task list: the one just before a node may last have left the
-/// row. If no node left recently, begins the next phase.
+/// Moves the cursor back in the history of the task list. Finds the latest change that may have removed a
+/// node from the flow's row, and selects the version just before that change. If there is no such recent
+/// change, begins the next phase of the search.
 #[inline(always)]
 fn step_back<N: History>(node: &mut N, version: u32, other: bool) -> Option<()> {
     if !is_recent(node.version(), node.now_s()) {
@@ -161,8 +162,9 @@ fn step_open<N: History>(node: &mut N) {
     }
 }
 
-/// Handles a packet whose search exceeded the rate limit. A TCP packet is dropped: the route will exist when
-/// it is retransmitted. A datagram opens a new flow, because otherwise a flood would block all new flows.
+/// Handles a packet whose search exceeded the rate limit. A TCP packet is dropped, because its flow will have
+/// a route by the time the client retransmits it. A UDP datagram opens a new flow, because otherwise a flood
+/// would block all new UDP flows.
 #[inline(always)]
 fn throttle<N: History>(node: &mut N) {
     if node.packet() == Packet::Datagram {

@@ -45,7 +45,7 @@ pub enum Action {
     Visit,
     /// Deliver the packet to the task that [`Node::has_flow`] found.
     Deliver,
-    /// Open a new flow. It goes to the first checked local task that can accept it. See [`Node::can_open`].
+    /// Open a new flow, at the first local task that was checked and can accept it. See [`Node::can_open`].
     Open,
     /// Forward the packet to [`State::target`].
     Forward,

@@ -109,9 +109,10 @@ impl DnsChallenges {
 
     /// Returns the Raft index of the latest change to any DNS provider of these names.
     ///
-    /// An order, or a record whose removal failed, stores this version. A different version later means that
-    /// the user has changed the provider. The order's or record's own Raft index cannot show this: it is
-    /// written after the attempt, so it would hide a change made during the attempt.
+    /// This version is stored with each order, and with each TXT record whose removal failed. If the version
+    /// differs later, the user has changed the provider. Comparing with the Raft index of the order or record
+    /// would not work: that object is written after the attempt, so a provider change during the attempt
+    /// would go unnoticed.
     pub fn version<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Option<u64> {
         let challenges = names.into_iter().filter_map(|name| self.find(name));
         challenges.map(|stored| stored.version).max()

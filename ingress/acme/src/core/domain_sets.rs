@@ -53,8 +53,8 @@ struct StackNames {
     routed: Names,
 }
 
-/// Builds the routing table without backends, which do not affect the names. Returns `None` if the gateway is
-/// off.
+/// Builds the gateway's routing table, to find the host names that need certificates. Backends are left out,
+/// because they do not affect the names. Returns `None` if the gateway is off.
 pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
     let assignments = routes(state);
     let gateway = assignments.gateways.into_values().next()?;

@@ -165,7 +165,7 @@ pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory
         }
     }
     for config in state.configs.values() {
-        // Only configs that Skep created count. Users manage their own configs.
+        // Collect only the challenge responses that Skep created. Users manage their own configs.
         if config.spec.labels.contains_key(ACME_LABEL)
             && let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL)
         {

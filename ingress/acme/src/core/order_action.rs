@@ -50,8 +50,8 @@ pub struct PendingChallenge {
 pub enum OrderAction<'a> {
     /// Store these challenge responses, so that the gateways receive them.
     Publish(Vec<&'a PendingChallenge>),
-    /// All gateways have their responses. Publish the TXT records of these challenges, if there are any, and
-    /// then ask the server to validate.
+    /// All gateways have the challenge responses. Publish the TXT records of these challenges, if there are
+    /// any, and then ask the ACME server to validate the challenges.
     Validate(&'a [PendingChallenge]),
     Finalize,
     Fetch,

@@ -69,7 +69,8 @@ impl Progress {
         Progress {
             server: self.server.clone(),
             url: String::new(),
-            // An order that the server rejected immediately also counts as an attempt.
+            // If the order never got in flight, record the current time, so that it still counts as an
+            // attempt.
             tried_at: if self.is_in_flight() { self.tried_at } else { now },
             failures: self.failures.saturating_add(1),
             error: error.chars().take(MAX_ERROR_CHARS).collect(),

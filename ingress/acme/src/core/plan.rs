@@ -192,8 +192,8 @@ impl<'a> Planner<'a> {
             .any(|(stored, _)| self.is_valid(stored) && predicate(stored))
     }
 
-    /// Whether the certificate is valid. Certificates of a staging server count only while the swarm orders
-    /// from such a server.
+    /// Whether the certificate is valid. A certificate from a staging ACME server is valid only while the
+    /// swarm orders from a staging server.
     fn is_valid(&self, stored: &StoredCertificate) -> bool {
         let is_staged = stored.acme.as_deref().is_some_and(is_staging);
         let is_for_tests = is_staged && !self.input.server.is_some_and(is_staging);
@@ -249,8 +249,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether `order` may be renewing the certificate for `name`. The ACME server can request an early
-    /// renewal. A new leader learns of that only when it queries the renewal info, so it keeps the order
-    /// until then.
+    /// renewal. A new leader learns of such a request only when it queries the renewal info, so it keeps the
+    /// order until it has made that query.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
             let certificate = stored.parsed.as_deref();
@@ -263,7 +263,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether a certificate that Skep ordered can be removed: either all gateways have better certificates
-    /// for its names, or it has expired and its names are no longer needed.
+    /// for its names, or it has expired and covers no name that still needs a certificate.
     fn is_obsolete(&self, stored: &StoredCertificate) -> bool {
         let (Some(_), Ok(certificate)) = (&stored.acme, &stored.parsed) else {
             return false;

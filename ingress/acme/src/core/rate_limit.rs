@@ -18,7 +18,8 @@ const SUSTAINED_WINDOW_S: i64 = 3 * 3600;
 /// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus send at most 200 orders per window.
 const ORDERS_PER_RESERVE: usize = 4;
 /// For each order that yields no certificate, the order's stack must leave this many orders of
-/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus fail at most 84 times.
+/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus have at most 84 failed orders per
+/// window.
 const RESERVE_PER_FAILURE: usize = 2;
 
 /// An order that was sent to the server, whether it was accepted or not.

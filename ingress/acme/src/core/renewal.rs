@@ -19,8 +19,9 @@ pub struct Renewal {
     pub refresh_at: i64,
 }
 
-/// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every
-/// leader computes the same time.
+/// When to renew a certificate, in Unix seconds. `window` is the renewal window that the ACME server
+/// suggests. A hash of the certificate's id picks the time within the window, so renewals are spread out, and
+/// every leader computes the same time.
 pub fn renew_at(certificate: &Certificate, window: Option<(i64, i64)>) -> i64 {
     match window {
         Some((start, end)) if start <= end => {

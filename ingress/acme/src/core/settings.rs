@@ -78,8 +78,9 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
     })
 }
 
-/// Returns an error message if the gateway does not publish port 80 or port 443. Names can then be validated
-/// only through DNS. An ACME server connects only to ports 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
+/// Returns an error message unless the gateway publishes both port 80 and port 443. An ACME server connects
+/// only to these ports (RFC 8555, 8.3; RFC 8737, 3). After this error, names can be validated only through
+/// DNS.
 pub fn port_error(gateway: &Service) -> Option<String> {
     let port = [80, 443].into_iter().find(|port| !is_published(gateway, *port))?;
     Some(format!(

@@ -87,7 +87,7 @@ impl<'a> Cloudflare<'a> {
                 let new = NewRecord {
                     r#type: "TXT",
                     name: &record.name,
-                    // The API expects the syntax of a zone file.
+                    // Quote the value, because the API expects the syntax of a zone file.
                     content: format!("\"{}\"", record.value),
                     ttl: TTL_S,
                 };

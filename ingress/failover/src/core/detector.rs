@@ -25,11 +25,11 @@ use timeout::AdaptiveTimeout;
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// An acknowledgement proves that the peer is alive only if the acknowledged datagram is at most this old.
 const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
-/// An incoming message is ignored if it acknowledges a datagram older than this. The limit is this long
-/// because nodes that do not probe each other exchange only one datagram per second.
+/// An incoming message is ignored if it acknowledges a datagram older than this. The limit must allow for
+/// nodes that do not probe each other, which exchange only one datagram per second.
 const MAX_ACK_AGE: Duration = Duration::from_secs(3);
-/// If the detector is not called for longer than this, this node was stopped or starved of CPU. Silence
-/// during such a gap does not count against its peers.
+/// If the detector is not called for longer than this, this node was stopped or starved of CPU. A peer is not
+/// suspected for being silent during such a gap.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
 /// How long an observer's list of suspects stays valid, if this node does not probe that observer. Observers
 /// repeat their lists every second.
@@ -205,10 +205,10 @@ impl FailureDetector {
         match peer.latest {
             // The datagram is reordered, duplicated or replayed.
             Some(latest) if !restarted && envelope.sequence <= latest.sequence => return false,
-            // The boot ID differs: either the peer has restarted, or this is a replay from an earlier boot.
-            // Only a valid acknowledgement proves a restart. But if one were always required, two restarted
-            // nodes would wait for each other forever. So the new boot ID is also accepted if the peer is
-            // suspected, or has never sent its list of suspects.
+            // The peer's boot ID has changed: either the peer has restarted, or this is a replay from an
+            // earlier boot. Only a valid acknowledgement proves a restart. But if an acknowledgement were
+            // always required, two restarted nodes would wait for each other forever. So the new boot ID is
+            // also accepted if the peer is suspected, or has never sent its list of suspects.
             Some(_) if restarted && sent_at.is_none() && peer.report.is_some() && !peer.suspected => {
                 return false;
             }
@@ -226,7 +226,8 @@ impl FailureDetector {
             return false;
         };
         peer.last_ack = now;
-        // A repeated acknowledgement does not prove that the peer still receives this node's datagrams.
+        // Only a new acknowledgement of a recent datagram proves that the peer still receives this node's
+        // datagrams.
         let is_recent = now.saturating_sub(sent_at) <= MAX_LIVENESS_AGE;
         if envelope.ack_sequence > peer.acknowledged && is_recent {
             peer.acknowledged = envelope.ack_sequence;
@@ -300,8 +301,8 @@ impl FailureDetector {
             .collect();
         for (index, alive) in verdicts {
             if let Some(peer) = self.peers.get_mut(&index) {
-                // A peer is also a voter, so changing its mark can change the vote on other peers. Vote
-                // again.
+                // A peer is also a voter, so marking it as dead or alive can change the vote on other peers.
+                // Repeat the vote in that case.
                 self.dirty |= peer.alive != alive;
                 peer.alive = alive;
                 peer.responsive_since = peer.responsive_since.filter(|_| alive);
@@ -379,7 +380,8 @@ impl FailureDetector {
     }
 
     /// Returns the peers with a broken path, by node index, each with the direction in which packets are
-    /// lost. This checks all peers, not only the probed ones, because each sends at least once per second.
+    /// lost. Peers that this node does not probe are checked too, because every peer sends at least one
+    /// datagram per second.
     pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
         let is_long_ago = |at: Duration| now.saturating_sub(at.max(self.awake_since)) > PATH_TIMEOUT;
         let silence = |peer: &PeerState| {

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// After this many consecutive echo replies, a host counts as up for `CONFIRMED_TTL` instead of
-/// `INITIAL_TTL`. The number must not exceed six: if the replies are ICMP errors, Linux sends a burst of six
-/// and then only one per second (`icmp_ratelimit`).
+/// After this many consecutive echo replies, a host counts as up for `CONFIRMED_TTL` after each reply,
+/// instead of `INITIAL_TTL`. If the replies are ICMP errors, Linux sends a burst of six and then only one per
+/// second (`icmp_ratelimit`). Only `CONFIRMED_TTL` is long enough to bridge that second.
 const MIN_REPLIES: u32 = 4;
 const INITIAL_TTL: Duration = Duration::from_millis(250);
 const CONFIRMED_TTL: Duration = Duration::from_millis(1500);

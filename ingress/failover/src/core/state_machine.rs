@@ -148,7 +148,7 @@ impl Node {
                 self.events.push(Event::Mark { node, alive });
             }
         }
-        // Clear the marks of former peers.
+        // If a peer was marked as dead and has now been removed, report it as alive to clear that mark.
         for (&node, &was_alive) in &self.marks {
             if !was_alive && !marks.contains_key(&node) {
                 self.events.push(Event::Mark { node, alive: true });

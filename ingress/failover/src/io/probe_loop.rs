@@ -316,8 +316,8 @@ impl Prober {
         if !std::mem::take(&mut self.has_changes) {
             return;
         }
-        // Publish `silent` (only the agent is down) before `alive`, so that no reader mistakes such a peer
-        // for a dead host.
+        // Publish `silent` (the peers whose host is up but whose agent is down) before `alive`, so that no
+        // reader mistakes such a peer for a dead host.
         replace(&self.outputs.silent, self.hosts.up().clone());
         replace(&self.outputs.alive, self.node.alive().clone());
         replace(&self.outputs.withdrawn, self.node.withdrawn());

@@ -1,6 +1,6 @@
 //! Sends and receives the probes' UDP packets. Reads queued packets from the kernel even before the async
-//! runtime has noticed them. Otherwise, a process would overlook these packets after a short pause, and would
-//! consider other nodes dead. See `probe_handle.rs` for the port.
+//! runtime has noticed them. Otherwise, this node would overlook these packets after its process has stalled
+//! briefly, and would consider other nodes dead. See `probe_handle.rs` for the port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,7 +31,8 @@ impl Datagrams {
 
     /// Receives a datagram, and returns its length and sender. Fails with `WouldBlock` if there is none.
     pub fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        // Tokio must see `WouldBlock` to clear its readiness flag. It calls the closure only if the flag is set.
+        // Tokio must see `WouldBlock` to clear its readiness flag, so read through `try_io`. If the flag is
+        // not set, `try_io` skips the closure, and the socket is read directly below.
         let mut was_ready = false;
         let received = self.runtime.try_io(Interest::READABLE, || {
             was_ready = true;

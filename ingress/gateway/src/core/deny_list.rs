@@ -1,5 +1,5 @@
-//! The clients that `skep ingress deny` has banned. The gateway checks only the addresses that a trusted
-//! proxy forwards, because the node's data plane stops all other banned clients.
+//! The clients that `skep ingress deny` has banned. The gateway checks only the client addresses that a
+//! trusted proxy reports. Banned clients that connect directly are stopped by the node's data plane.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;

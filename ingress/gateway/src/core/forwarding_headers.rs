@@ -108,7 +108,8 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
         return peer;
     }
     let mut client = peer;
-    // An entry that is not an address ends the search, because nothing before it can be trusted.
+    // Search `X-Forwarded-For` from its end. Stop at an entry that is not an address, because no entry to its
+    // left can be trusted.
     for address in forwarded_hops(headers).map_while(|hop| hop) {
         client = address;
         if !is_trusted(client) {
@@ -224,8 +225,8 @@ pub fn adapt_response(response: &mut ResponseHeader, client: Version) {
     if response.version == Version::HTTP_10 {
         response.set_version(Version::HTTP_11);
     }
-    // An HTTP/1.0 client, such as nginx as a proxy, does not support chunked encoding. Closing the connection
-    // ends its response instead.
+    // An HTTP/1.0 client, such as nginx as a proxy, does not support chunked encoding. The gateway marks the
+    // end of the response by closing the connection instead.
     if client == Version::HTTP_10 && response.remove_header(&TRANSFER_ENCODING).is_some() {
         response.remove_header(&CONTENT_LENGTH);
     }

@@ -20,8 +20,8 @@ pub struct Request<'a> {
     /// The path and query as the client sent them. If they are rewritten for the task, the new value is in
     /// [`RequestChanges::path_and_query`].
     pub path_and_query: &'a PathAndQuery,
-    /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a
-    /// trusted proxy.
+    /// The client's headers, before the gateway adds its own. Forwarding headers such as `X-Forwarded-For`
+    /// may be trusted only if `client` is a trusted proxy.
     pub headers: &'a HeaderMap,
     /// The remote address of the connection. If there is another proxy in front, this is that proxy's
     /// address.
@@ -109,8 +109,8 @@ impl Request<'_> {
             .get(HOST)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        // Take only the port from the `Host` header. A host in the request line takes precedence, and the
-        // header may differ from it (RFC 9112, 3.2.2).
+        // Use the `Host` header, with its port, only if it names `self.host`. The two may differ, because a
+        // host in the request line takes precedence over the header (RFC 9112, 3.2.2).
         let port = written
             .get(self.host.len()..)
             .filter(|port| port.is_empty() || port.starts_with(':'));

@@ -21,7 +21,7 @@ pub struct Meter {
 }
 
 /// The counters of all routers. A removed router keeps its [`Meter`] until its last request ends. Router
-/// names come only from labels, so clients cannot make this grow.
+/// names come only from labels, so clients cannot make the map of routers grow.
 #[derive(Debug, Default)]
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,
@@ -50,7 +50,7 @@ impl Meter {
             add(&self.durations[bucket], 1);
             add(&self.microseconds, microseconds);
         }
-        // Most requests have no body.
+        // Most requests have no body, so skip the atomic addition for them.
         if received > 0 {
             add(&self.received, received);
         }

@@ -72,8 +72,9 @@ impl Rule {
             ))
         };
         let tree = parse(text).unwrap_or_else(|| {
-            // The rule does not parse, so split it at `&&` and keep the terms that parse. This is safe only
-            // if the rule has no `||` or `!`.
+            // The rule does not parse, so split it at `&&` and keep the terms that parse. If the rule has
+            // `||` or `!`, dropping a term could make it match fewer requests, so match every request
+            // instead.
             let parts = (!text.contains(['|', '!'])).then(|| text.split("&&").filter_map(parse).collect());
             Node::All(parts.unwrap_or_default())
         });

@@ -154,8 +154,8 @@ impl Table {
         self.targets.get(key)
     }
 
-    /// Takes a router from an earlier table, and returns its target as it is in this table. Returns `None` if
-    /// the router is gone or now has another target.
+    /// Returns this table's version of the target of `router`, which comes from an earlier table. Returns
+    /// `None` if the router is gone or now has another target.
     pub fn current_target(&self, router: &Router) -> Option<&Arc<Target>> {
         let same_name = self.routers.get(&router.name)?;
         let mut targets = same_name.iter().map(|other| &other.target);

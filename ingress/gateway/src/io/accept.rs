@@ -31,8 +31,8 @@ use super::worker_state::Gateway;
 const STREAM_WINDOW_SIZE: u32 = 1 << 20;
 /// How many response bytes an HTTP/2 stream buffers while its client is not reading.
 const MAX_SEND_BUFFER_SIZE: usize = 128 * 1024;
-/// The maximum number of idle connections to tasks per thread. It is further limited to one per MiB of the
-/// memory budget.
+/// The maximum number of idle connections to tasks per thread. If the memory budget is small, the limit is
+/// lower: one connection per MiB of the budget.
 const MAX_IDLE_UPSTREAM_CONNECTIONS: u64 = 1024;
 
 /// Serves the client connections of one thread.
@@ -186,7 +186,8 @@ impl Server {
             connection.account().touch();
             let reservation = connection.account().reserve(REQUEST_MEMORY);
             let mut session = ServerSession::new_http1(connection);
-            // 0 means no time limit. `Connection` enforces the limits.
+            // 0 keeps the connection alive without a time limit in pingora. `Connection` enforces the
+            // timeouts instead.
             session.set_keepalive(Some(0));
             let Some(rest) = self.proxy.process_new_http(session, &self.closing).await else {
                 return;

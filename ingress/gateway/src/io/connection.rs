@@ -166,9 +166,9 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + idle_timeout);
     }
 
-    /// Waits until the deadline `at`. Resetting the timer for every request is avoided: if `at` is later than
-    /// the timer's deadline, the timer is reset only when it fires. If `at` is earlier, the timer is reset at
-    /// once.
+    /// Waits until the deadline `at`. If `at` is earlier than the timer's current deadline, the timer is
+    /// reset at once. If `at` is later, the timer is reset only when it fires, which avoids a reset for every
+    /// request.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer

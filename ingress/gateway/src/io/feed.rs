@@ -40,8 +40,8 @@ pub enum Error {
     Decode(#[from] serde_json::Error),
 }
 
-/// A request to report the counters immediately. The channel fires once the report has been sent to the
-/// agent.
+/// A request to report the gateway's counters immediately. The requester is notified through this channel
+/// once the report has been sent to the agent.
 pub type FlushRequest = oneshot::Sender<()>;
 
 /// The counters that have not been reported to the agent yet, and the requests to flush them.

@@ -32,8 +32,7 @@ pub const MAX_CANCEL_BURST: u32 = 1000;
 pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The memory budget is
-/// capped at this value times the number of available file descriptors, so that eviction begins before the
-/// descriptors run out.
+/// capped at this value times the number of available file descriptors.
 pub const CONNECTION_MEMORY: u64 = 64 * 1024;
 /// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the
 /// task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].

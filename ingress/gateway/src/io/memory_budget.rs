@@ -18,8 +18,8 @@ use tracing::warn;
 use crate::core::eviction::{self, Consumer};
 
 const SHARDS: usize = 64;
-/// Each eviction frees an extra `size / HEADROOM_DIVISOR` bytes of the budget. This makes evictions less
-/// frequent, which matters because each eviction scans all accounts.
+/// Each eviction frees an extra 1/`HEADROOM_DIVISOR` of the budget. This makes evictions less frequent, which
+/// matters because each eviction scans all accounts.
 const HEADROOM_DIVISOR: u64 = 32;
 /// The minimum time between two warnings in the log.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -102,8 +102,8 @@ impl MemoryBudget {
     /// Evicts the accounts whose current request was forwarded for a client that matches `predicate`.
     pub fn evict_forwarded(&self, predicate: impl Fn(IpAddr) -> bool) {
         for account in self.all_accounts() {
-            // Hold the lock during the eviction. Otherwise, the proxy's connection could begin a request for
-            // another client, and that request would be evicted.
+            // Hold the lock during the eviction. Otherwise, a trusted proxy could begin a request for another
+            // client on the same connection, and that request would be evicted.
             let client = account.forwarded_for.lock();
             if client.is_some_and(&predicate) {
                 account.evict();

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wrong password is remembered.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
-/// The maximum number of tracked clients. When it is reached, the older half is evicted, except for clients
-/// with a check in the queue.
+/// The maximum number of tracked clients. When it is reached, the older half of the clients is forgotten,
+/// except for those with a password check in the queue.
 const MAX_CLIENTS: usize = 16 * 1024;
 
 pub struct PasswordQueue {

@@ -184,8 +184,8 @@ impl ProxyHttp for Proxy {
             error.set_retry(false);
             return error;
         }
-        // A task that closed an idle connection is healthy, and may get the request again on a new
-        // connection.
+        // Avoid the task in the retry only if a new connection to it broke. If a reused connection broke, the
+        // task may just have closed it for being idle, and may get the request again.
         if !is_reused && let Some((active, _)) = ctx.upstream.take() {
             ctx.tried.push(active.task.clone());
         }

@@ -110,7 +110,7 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         }
     }
     info!("the gateway ends");
-    // New connections may still be in flight.
+    // Keep the listening sockets open for a moment, because new connections may still be in flight.
     tokio::time::sleep(SHUTDOWN_DELAY).await;
     supervisor.listeners.clear();
     let last = supervisor.current.take();
@@ -188,8 +188,8 @@ impl Supervisor {
             }
             if let Some(current) = self.current.take_if(|worker| worker.process == process) {
                 warn!("the worker ended ({status:?}); another one starts");
-                // A worker that fails at once is restarted only at the next tick, so that it does not keep
-                // the machine busy.
+                // A worker that fails right after its start is restarted only at the next periodic check, so
+                // that a crash loop does not keep the machine busy.
                 if current.start.elapsed() > POLL_INTERVAL {
                     self.reconcile();
                 }

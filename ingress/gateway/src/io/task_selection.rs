@@ -218,13 +218,13 @@ impl ActiveRequest {
             Scheme::Https if !is_upgrade => ALPN::H2H1,
             Scheme::Http | Scheme::Https => ALPN::H1,
         };
-        // Without keepalive, clients would wait forever for a node that fails silently.
+        // Without TCP keepalive, clients would wait forever if the task's node fails silently.
         options.tcp_keepalive = Some(TcpKeepalive {
             idle: Duration::from_secs(15),
             interval: Duration::from_secs(5),
             count: 3,
-            // `TCP_USER_TIMEOUT` also aborts an upload that a live task does not read. It is therefore longer
-            // than the 30 s that the keepalive probes above take.
+            // `TCP_USER_TIMEOUT` also aborts an upload that a live task does not read. The timeout is
+            // therefore set higher than the 30 s that the keepalive probes above take.
             user_timeout: Duration::from_secs(120),
         });
         Box::new(peer)

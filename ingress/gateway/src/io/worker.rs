@@ -148,8 +148,8 @@ pub async fn run(options: Options) -> Result<(), Error> {
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
-        // No other worker will take over. Keep accepting for a moment, because queued connections would be
-        // lost when the sockets close.
+        // SIGINT means that the gateway shuts down, so no other worker will take over. Keep accepting for a
+        // moment, because queued connections would be lost when the sockets close.
         _ = interrupt.recv() => drop(tokio::spawn(async move {
             tokio::time::sleep(SHUTDOWN_ACCEPT_PERIOD).await;
             replace.send_replace(true);

@@ -106,8 +106,8 @@ fn destination(end: &FlowEnd) -> Option<String> {
     }
     Some(match end.name.as_str() {
         name if name.contains('.') => name.to_string(),
-        // The DNS name is unknown, because it was resolved before the observation began. Its addresses may
-        // change, so suggest `internet` instead of this address.
+        // The destination's DNS name is unknown, because the container resolved it before the observation
+        // began. The name's addresses may change, so suggest `internet` instead of this address.
         _ if is_public(address) && end.node.is_empty() => "internet".to_string(),
         _ => address.to_string(),
     })

@@ -60,8 +60,8 @@ pub fn reports(mut config: GatewayConfig, settings: &Labels) -> (Report, Report)
     (current.map(|table| table.report()).unwrap_or_default(), after)
 }
 
-/// Returns warnings about routes that may behave differently than under Traefik, where they depended on its
-/// static configuration.
+/// Returns warnings about routes that may behave differently than under Traefik, because they may have
+/// depended on Traefik's static configuration.
 pub fn warnings(report: &Report) -> Vec<String> {
     let is_plain = |row: &&RouterRow| row.is_served() && row.entry_points.is_empty() && !row.tls;
     let plain: BTreeSet<&str> = report

@@ -79,7 +79,8 @@ pub struct SourceAddress {
 /// The listener cannot be set up.
 pub async fn run(peer: PeerOptions) -> anyhow::Result<()> {
     let mut stop = signal(SignalKind::terminate())?;
-    // The first address accepts both families. The second is for kernels without IPv6.
+    // The IPv6 address accepts both IPv6 and IPv4 clients. The IPv4 address is the fallback for kernels
+    // without IPv6.
     let addresses: [SocketAddr; 2] = [
         (Ipv6Addr::UNSPECIFIED, PORT).into(),
         (Ipv4Addr::UNSPECIFIED, PORT).into(),
@@ -157,7 +158,7 @@ async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
 async fn resolve(name: &str) -> Vec<SocketAddr> {
     match timeout(ATTEMPT_TIMEOUT, lookup_host((name, PORT))).await {
         Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),
-        // The caller retries, and finally reports the missing addresses.
+        // Ignore the error. The caller retries the lookup, and in the end reports the missing addresses.
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }

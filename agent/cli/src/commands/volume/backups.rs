@@ -240,7 +240,8 @@ async fn find_recovery_point(
 /// Rejects a time in the future. It would select the newest data, which contains the very mistake that the
 /// user wants to undo.
 fn ensure_not_future(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
-    // A date alone stands for the end of its day, so today's date is allowed.
+    // Allow today's date. A date without a time means the end of that day, which is up to 24 hours in the
+    // future.
     let slack = if text.contains(':') { 60 } else { 24 * 3600 };
     let clock = now
         .to_zoned_datetime(zone.clone())

@@ -68,7 +68,8 @@ pub async fn run(
         // The request failed, but perhaps only its response was lost. Look for the job in the list of jobs.
         let rows = match fetch_all().await {
             Ok(rows) => rows,
-            // No request gets through, for example because this node is not a manager.
+            // Both requests failed with the same error, so the job has not started. For example, this node is
+            // not a manager.
             Err(error) if error.to_string() == refusal.to_string() => return Err(refusal),
             Err(_) => {
                 return Err(refusal.context("the job may have started: 'skep volume jobs' shows its state"));
@@ -82,7 +83,7 @@ pub async fn run(
                 say_error!("waiting for a backup that is under way");
                 follow(&row.id).await?;
             }
-            // The conflicting job may have just ended, so retry once.
+            // No conflicting job is listed. It may have ended just after the refusal, so retry once.
             None if !std::mem::replace(&mut has_failed, true)
                 && refusal.to_string().contains("skep volume jobs") => {}
             _ => return Err(refusal),

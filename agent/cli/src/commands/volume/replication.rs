@@ -73,7 +73,8 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
             options.output.output.print_unsorted(overview, format_overview)?;
         }
         Some(ReplicationCommand::On { every, nodes }) => {
-            // Set the constraints first, so that no data goes to an excluded node in between.
+            // Set the node constraints before turning replication on, so that no data goes to an excluded
+            // node between the two requests.
             set_nodes(nodes).await?;
             request(SetInterval(every)).await?;
             let time = format_age(every / SECOND);

@@ -167,7 +167,8 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
         Ok(value)
     };
     let region = options.region.clone();
-    // A session token belongs to the key in the environment, not to a key that the user types.
+    // Use `AWS_SESSION_TOKEN` only if the access key also comes from the environment. The token does not
+    // belong to a key that the user types.
     let is_key_from_env = !options.instance_role && std::env::var_os("AWS_ACCESS_KEY_ID").is_some();
     let session_token = std::env::var("AWS_SESSION_TOKEN")
         .ok()

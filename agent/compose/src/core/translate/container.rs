@@ -49,8 +49,8 @@ pub fn translate(cx: &mut Context, image: String) -> ContainerSpec {
         stop_grace_period: service.stop_grace_period.map(|period| period.0),
         healthcheck: match &service.healthcheck {
             Some(check) => Some(healthcheck(check)),
-            // Disable the image's health check for an awaited job, such as a database migration. That check
-            // usually probes a server, so the swarm would kill the job as unhealthy.
+            // Disable the image's health check for a job that another service waits for, such as a database
+            // migration. That check usually probes a server, so the swarm would kill the job as unhealthy.
             None => is_awaited(cx).then(disabled_healthcheck),
         },
         hosts: hosts(cx),
@@ -68,7 +68,8 @@ pub fn translate(cx: &mut Context, image: String) -> ContainerSpec {
 fn command(cx: &mut Context) -> (Vec<String>, Vec<String>) {
     let args = cx.service.command.clone().unwrap_or_default();
     match &cx.service.entrypoint {
-        // A spec cannot clear the image's entry point, but it can replace it.
+        // A service spec cannot clear the image's entry point. Get the same effect by making the command the
+        // entry point.
         Some(entrypoint) if entrypoint.is_empty() => {
             if args.is_empty() {
                 cx.error("entrypoint", "an empty entrypoint needs a command");

@@ -34,7 +34,8 @@ pub fn is_awaited(cx: &Context) -> bool {
 pub fn of_service(cx: &mut Context) -> Vec<(String, Condition)> {
     let mut dependencies = Vec::new();
     for (key, dependency) in &cx.service.depends_on {
-        // A missing dependency must have `required: false`, because Compose refuses it otherwise.
+        // Skip a dependency that is not in the project. It is optional (`required: false`), or else Compose
+        // would have refused the project.
         let Some(other) = cx.project.services.get(key) else {
             continue;
         };

@@ -44,7 +44,8 @@ pub fn restart(cx: &mut Context) -> Option<RestartPolicy> {
     }
     let (name, attempts) = service.restart.split_once(':').unwrap_or((&service.restart, "0"));
     let (condition, max_attempts) = match (name, attempts.parse()) {
-        // As in Compose, an awaited job, such as a database migration, is not restarted if it fails.
+        // A job that another service waits for, such as a database migration, is not restarted if it fails.
+        // Compose does the same.
         ("", _) if is_awaited(cx) => (RestartCondition::None, 0),
         ("", _) => return None,
         ("no", _) => (RestartCondition::None, 0),
@@ -94,7 +95,7 @@ pub fn resources(service: &Service) -> ResourceRequirements {
         memory: (reservations.memory.or(service.mem_reservation)).map_or(0, Number::integer),
         generic: generic.collect(),
     };
-    // `memswap_limit` includes the memory. -1 means no limit.
+    // Compose's `memswap_limit` is memory plus swap, so subtract the memory limit. -1 means no limit.
     let swap = service.memswap_limit.map(|total| match total.integer() {
         -1 => -1,
         total => (total - limits.memory).max(0),

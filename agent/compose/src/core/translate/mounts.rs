@@ -115,9 +115,10 @@ fn bind_options(cx: &mut Context, mount: &project::Mount, is_relative: bool) -> 
             format!("{} is not relabelled for SELinux", mount.source),
         );
     }
-    // Compose creates a missing source directory, and Swarm does not. Have it created only if the path refers
-    // to this host. A relative path always does. An absolute path does not if the manager is remote, or if
-    // the service was written for a swarm: it has constraints, a mode or a replica count.
+    // Compose creates a missing source directory, and Swarm does not. Ask for the directory to be created
+    // only if the path refers to this host. A relative path always refers to this host. An absolute path may
+    // refer to another host if the manager is remote, or if the service has constraints, a mode or a replica
+    // count. Those settings show that the service was written for a swarm.
     let deploy = &cx.service.deploy;
     let is_placed =
         !deploy.placement.constraints.is_empty() || !deploy.mode.is_empty() || deploy.replicas.is_some();

@@ -71,7 +71,7 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) 
         ensure!(exists, "run 'docker {} create {name} FILE' first", kind.as_str());
         return Ok(());
     }
-    // A file may be a pipe, which can be read only once.
+    // Do not load the same secret or config twice. Its file may be a pipe, which can be read only once.
     if cx.stack.secrets_and_configs.contains_key(&(kind, name.clone())) {
         return Ok(());
     }

@@ -82,7 +82,8 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
         // Compose, so one of the service's own tasks may have created it.
         [only] if !is_from_compose(only) && is_placed => return None,
         [only] => only,
-        // The user has prepared the volume on each node that may need it.
+        // Do not pin the service. Compose created none of these volumes, so assume that the user has prepared
+        // one on each node that may need it.
         _ if !found.iter().any(|volume| is_from_compose(volume)) => return None,
         _ => {
             let here = found.iter().find(|volume| volume.node == swarm.node);

@@ -16,8 +16,8 @@ pub struct Devices {
     pub requests: Option<Vec<DeviceRequest>>,
 }
 
-/// Reads the label from the service's spec. An image's labels do not count, so an image cannot grant itself a
-/// device.
+/// Returns the devices that the device label in `spec` requests. The image's labels are not read, so an image
+/// cannot grant itself a device.
 pub fn devices(spec: &ContainerSpec, context: &NodeContext) -> Result<Devices, CreateError> {
     let Some(text) = spec.labels.get(device_label::LABEL) else {
         return Ok(Devices::default());

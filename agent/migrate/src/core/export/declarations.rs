@@ -132,8 +132,9 @@ impl<'a> Declarations<'a> {
     }
 }
 
-/// Converts an IPAM config. The default gateway (the subnet's first address) is dropped. Any other gateway
-/// stays in `config`, so that it is reported.
+/// Moves the subnet out of the IPAM `config`, and returns its entry for the stack file. Also removes the
+/// gateway from `config` if it is the default one, the subnet's first address. Any other gateway stays in
+/// `config`, and is later reported to the user as a setting that the file lacks.
 fn subnet(config: &mut Value) -> Value {
     let number = |address: &str| match address.parse::<IpAddr>().ok()? {
         IpAddr::V4(address) => Some(u128::from(address.to_bits())),

@@ -338,8 +338,8 @@ fn translate_each(list: &mut [Value], settings: &[Setting]) -> Value {
     translated.filter(|item| *item != json!({})).collect()
 }
 
-/// Adds a note if the list is unsorted. `docker service update` can leave a list unsorted, and
-/// `docker stack deploy` would then reorder it.
+/// Adds a note if `keys` is not sorted. `docker service update` can leave a list in the spec unsorted.
+/// `docker stack deploy` would sort that list, and so replace the service's tasks.
 fn check_order<T: PartialOrd>(what: &str, keys: impl Iterator<Item = T>, notes: &mut Vec<String>) {
     if !keys.is_sorted() {
         notes.push(format!("a deployment sorts the {what}, which replaces the tasks"));

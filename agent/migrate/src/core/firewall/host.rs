@@ -227,7 +227,7 @@ impl Evaluator<'_> {
     fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
         let chains = self.chains;
         let mut allowed = after.clone();
-        // Each rule overrides the rules below it.
+        // Apply the rules from last to first, because an earlier rule takes precedence over the later ones.
         for rule in chains.get(name).into_iter().flatten().rev() {
             let (sources, mut match_result) = rule.matches(self.packet);
             if match_result == RuleMatch::No || (match_result == RuleMatch::Unusual && !self.is_strict) {

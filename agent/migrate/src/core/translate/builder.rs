@@ -33,8 +33,8 @@ pub struct Builder<'a> {
     /// The labels that replace the rules in `DOCKER-USER`.
     pub allowed: &'a [AllowRule],
     pub state: ClusterState,
-    /// The timestamp for commands. It advances by one with each command, because the tasks of a slot are
-    /// ordered by timestamp.
+    /// The timestamp for the next command. It increases by one with each command, because the tasks of a slot
+    /// are ordered by timestamp, and so need distinct timestamps.
     pub now: Timestamp,
     pub notes: Notes,
 }
@@ -67,7 +67,8 @@ impl Builder<'_> {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow_list::LABEL.to_string(), allowed.networks.clone());
-            // Keep the label across deployments, because the service's stack file does not have it.
+            // Mark a service's allow list label to be kept. The service's stack file does not have that
+            // label, so the next deployment would otherwise remove it.
             labels.extend(service.map(|_| (allow_list::KEEP_LABEL.to_string(), "true".to_string())));
         }
     }

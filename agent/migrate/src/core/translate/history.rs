@@ -130,7 +130,8 @@ impl Builder<'_> {
             container.container_id.clear();
         }
         self.report(&node_id, &id, status)?;
-        // Verify the result, because steps that cannot be applied are skipped without an error.
+        // Check that the task is now recorded as having run. The commands above return no error if a change
+        // cannot be applied: they skip it.
         match self.state.tasks.get(&id) {
             Some(task) if task.ran_at.is_some() => Ok(id),
             Some(task) => Err(task.status.err.clone()),
@@ -178,7 +179,8 @@ fn tasks_by_slot<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a 
         slot_tasks.sort_by_key(|task| task.created_at);
     }
     if let Some(ServiceMode::Replicated(_)) = service.spec.mode {
-        // Swarm keeps the history of slots that it no longer uses.
+        // Swarm also keeps the history of slots that it no longer uses. Keep only one slot per replica, and
+        // prefer the slots that are still in use.
         slots.sort_by_key(|slot_tasks| !slot_tasks.iter().any(|task| task.is_desired()));
         slots.truncate(usize::try_from(replicas_of(&service.spec)).unwrap_or(usize::MAX));
     }

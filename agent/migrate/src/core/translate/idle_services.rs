@@ -13,8 +13,9 @@ use crate::core::service_requirements::{has_variable_source, host_data, is_globa
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {
-    /// Pins each slot to the only host that has its volumes. If several hosts have them, all but one copy are
-    /// stale, and the user must decide.
+    /// Pins each slot of a service without task history to the host that has the slot's volumes. If several
+    /// hosts have the volumes, all but one copy are stale. The user must then decide, unless `current_host`
+    /// can tell which copy is current.
     pub(super) fn pin_idle_slots(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) {
         let old = self.old;
         let spec = &service.spec;

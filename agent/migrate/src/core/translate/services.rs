@@ -30,9 +30,9 @@ impl Builder<'_> {
                 self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // Set `import` only after importing the task history. The start-up period, in which an imported
-            // service's tasks may fail, begins when its first task is assigned. A task from the history must
-            // not begin that period.
+            // Set `import` only after importing the task history. An imported service has a start-up period
+            // in which its tasks may fail, and that period begins when its first task is assigned. If
+            // `import` were set earlier, a task from the history would begin the period.
             if let Some(mut created) = self.state.services.edit(&service.id) {
                 created.import = Some(import);
             }

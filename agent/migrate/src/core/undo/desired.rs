@@ -67,7 +67,8 @@ impl DesiredState {
             }
         }
         desired.resolve_port_conflicts(notes);
-        // A full undo replaces or removes all of Docker's networks, so no subnet stays taken.
+        // Only a partial undo can have subnet conflicts. A full undo replaces or removes all of Docker's
+        // networks, which frees their subnets.
         if !scope.is_everything() {
             desired.resolve_subnet_conflicts(current, notes);
         }
@@ -93,8 +94,8 @@ impl DesiredState {
         }
     }
 
-    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. In
-    /// Docker, the service without a floating IP keeps the port.
+    /// Resolves conflicts between services that publish the same port. Skep allows that on different floating
+    /// IPs, but Docker does not. A service without a floating IP takes precedence, and keeps the port.
     fn resolve_port_conflicts(&mut self, notes: &mut Notes) {
         let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
         specs.sort_by_key(|spec| spec.labels.contains_key(floating_ip::ADDRESS_LABEL));
@@ -204,7 +205,8 @@ fn pin_to_data(
             data_node.or_else(|| skep.nodes.get(imported_services::pinned_node(skep, task)?))
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
-    // Check the constraints against the labels that the nodes will have after the undo.
+    // Check the constraints against the labels that the nodes will have after the undo. Those are Skep's
+    // labels for the nodes that Skep knows, and Docker's labels for the others.
     let is_known = |other: &&Node| {
         skep.nodes
             .values()

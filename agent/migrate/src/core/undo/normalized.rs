@@ -172,8 +172,8 @@ pub fn with_hold_constraint(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs,
-/// so that these can be replaced.
+/// Returns a variant of `spec` that runs no tasks. The variant has no ports, networks, secrets or configs, so
+/// that the undo can replace those objects.
 pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = with_hold_constraint(spec);
     if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {

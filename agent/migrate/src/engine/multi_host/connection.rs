@@ -107,7 +107,7 @@ impl HostConnection {
 
     async fn exchange(&self, request: &str) -> Option<String> {
         let mut pipes = self.pipes.lock().await;
-        // Take the pipes, so that they close if this future fails or is dropped.
+        // Take the pipes out of the mutex, so that they close if this future fails or is dropped.
         let (mut input, mut output) = pipes.take()?;
         input.write_all(request.as_bytes()).await.ok()?;
         loop {

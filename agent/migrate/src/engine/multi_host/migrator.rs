@@ -179,8 +179,8 @@ impl Migrator {
         Ok(statuses)
     }
 
-    /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the
-    /// protection, because a service stops on all hosts at once.
+    /// Protects all hosts' volumes, and the images of the services in `state`, from pruning. Every host needs
+    /// the protection, because a service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<NodeId, Inventory>> {
         self.query_all(HostRequest::Hold(service_images(state))).await
     }
@@ -235,8 +235,9 @@ impl Migrator {
         let mut docker = self
             .reader
             .translate(&old, node_named(&old, &self.record.local_id))?;
-        // Leave out the jobs that Skep has imported, so that they count as migrated. Docker Swarm still has
-        // such a finished job only so that an undo need not create it again.
+        // Leave out the jobs that Skep has imported, so that they count as migrated. Such a finished job
+        // stays in Docker Swarm only because an undo would otherwise have to recreate it, which would run it
+        // again.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
         for (id, placements) in serving_swarm::service_nodes_in_docker(&old) {

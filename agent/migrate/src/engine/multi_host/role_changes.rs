@@ -56,8 +56,9 @@ impl Migrator {
         retry_with_quorum(attempt, async || self.force_new_cluster().await).await
     }
 
-    /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so
-    /// that no committed write is lost.
+    /// Makes this host the only voter of the Docker swarm. Fails if more than one other host may be a voter.
+    /// With at most one other voter, every majority includes this host, so this host has every committed
+    /// write.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
         let statuses = self.fetch_statuses().await?;
         let local = self.record.local_host()?;
@@ -67,7 +68,7 @@ impl Migrator {
             statuses.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no quorum: see `journalctl --unit docker` on its managers"
         );
-        // Refuse if the swarm has autolock, because Docker would forget the unlock key, and leave the swarm
+        // Refuse if the swarm has autolock: Docker would forget the unlock key, and the swarm would stay
         // stopped.
         let old = self.reader.clone().read_quietly(&self.swarm_dir)?;
         ensure!(

@@ -33,8 +33,8 @@ use crate::engine::engine_api::EngineApi;
 use crate::engine::retry::retry;
 
 impl Migrator {
-    /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one
-    /// of them meanwhile, all stay in both swarms, and this step is repeated.
+    /// Starts the services in Skep, and removes them from Docker Swarm once they run in Skep. If a user
+    /// changes one of the services meanwhile, all of them stay in both swarms, and this step is repeated.
     pub async fn overlap(
         &mut self,
         observed: &ObservedState,
@@ -77,7 +77,8 @@ impl Migrator {
         hosts: BTreeSet<NodeId>,
         services: BTreeSet<ServiceId>,
     ) -> anyhow::Result<()> {
-        // In the first step, the host chosen here creates Skep's swarm.
+        // Choose the host that creates Skep's swarm, preferably a manager. The choice matters only in the
+        // migration's first step.
         let founder = self
             .record
             .hosts_by_id(&hosts)
@@ -145,9 +146,9 @@ impl Migrator {
         sealed_state.delete()
     }
 
-    /// Copies the services that run in both swarms from Docker Swarm to Skep. After the last host
-    /// (`is_last`), imports everything that Docker Swarm still has instead, because a user may have deployed
-    /// services during the step.
+    /// Imports into Skep the services that run in both swarms throughout the migration. After the last host
+    /// has switched (`is_last`), imports all services that Docker Swarm still has, because a user may have
+    /// deployed new ones during the step.
     async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let old = &observed.docker.backup.state;
@@ -275,7 +276,8 @@ impl Migrator {
             };
             return self.connection(&host.id).call(&create).await;
         };
-        // The node's labels may have changed since the first step.
+        // Copy the node's labels from Docker Swarm to Skep again. They may have changed since the migration's
+        // first step created the node in Skep.
         if let Some(old) = node_named(&observed.old, &host.id) {
             let skep = (Swarm::Skep, manager);
             self.update_node(skep, &host.id, |spec| spec.labels.clone_from(&old.spec.labels))

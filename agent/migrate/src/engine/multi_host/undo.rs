@@ -142,9 +142,9 @@ impl Migrator {
                 .context("the sealed copy of the services is gone")?;
             let missing = missing_services(&backup.state, services);
             copy_services(&mut backup.state, &sealed.state, &missing);
-            // Keep the node id of the state that is already on disk, which names the host that creates Skep's
-            // swarm. If the power fails before the record says `Undoing`, the interrupted migration step
-            // resumes from `backup`, and needs that id.
+            // Keep the node id from the saved state (`sealed`), because it names the host that creates Skep's
+            // swarm. `backup` will replace the saved state. If the power then fails before the migration's
+            // record says `Undoing`, the interrupted migration step resumes from `backup`, and needs that id.
             backup.node_id = sealed.node_id;
         }
         let gone = backup
@@ -185,8 +185,8 @@ impl Migrator {
         SealedState::beside(&self.swarm_dir).delete()
     }
 
-    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each
-    /// task its grace period, and keeps it from being rescheduled.
+    /// Stops Skep's tasks by draining all nodes. A drain gives each task its grace period, whereas a host
+    /// that leaves Skep kills its containers. With all nodes drained, no task is rescheduled.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
         let statuses = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
         let in_skep = statuses
@@ -262,7 +262,8 @@ impl Migrator {
     async fn restore_nodes(&mut self) -> anyhow::Result<()> {
         let local_id = self.record.local_id.clone();
         self.unlock().await?;
-        // The swarm may have lost its quorum in an interrupted role change.
+        // An interrupted role change may have cost the Docker swarm its quorum. `set_role` restores the
+        // quorum.
         self.set_role(self.record.local_host()?, Role::Manager).await?;
         let not_ready = |observed: &ObservedState, record: &MigrationRecord| {
             let is_back = |host: &Host| {

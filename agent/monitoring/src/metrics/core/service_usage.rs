@@ -65,8 +65,9 @@ impl Usage {
     }
 }
 
-/// Raises `counted` to `current`, and returns the increase. Never lowers it, because a counter can be
-/// unreadable for one scrape, and overlapping scrapes can finish out of order.
+/// Raises `counted` to `current`, and returns the increase. Never lowers `counted`. `current` can be missing
+/// or lower, because a counter can be unreadable for one scrape, and overlapping scrapes can finish out of
+/// order.
 fn advance(counted: &mut Option<u64>, current: Option<u64>) -> u64 {
     let increase = current.unwrap_or(0).saturating_sub(counted.unwrap_or(0));
     *counted = current.max(*counted);

@@ -15,12 +15,12 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// A broken path is tested again after this time. A working path is tested less often
 /// ([`PathCheck::interval`]).
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
-/// How many extra requests are sent when a working path stops responding. Sending them delays the verdict, so
-/// the other node has time to start its own test. If the other node's requests then arrive, this node knows
-/// that only the outgoing direction is broken.
+/// How many extra requests are sent when the other node stops responding on a path that used to work. They
+/// delay the decision that the path is broken, so the other node has time to start its own test. If the other
+/// node's requests arrive meanwhile, this node knows that only the outgoing direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
-/// The incoming direction counts as broken if no packet arrives for this long. If that direction worked, a
-/// packet would arrive within this time, because the other node keeps retesting a broken path.
+/// The incoming direction counts as broken if no packet arrives for this long. The other node keeps retesting
+/// a broken path, so one of its requests would arrive within this time if the incoming direction worked.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the other node sends the same request this many times, this node's responses are not reaching it.
 const REPEAT_THRESHOLD: u32 = 3;

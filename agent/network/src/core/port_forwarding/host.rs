@@ -12,8 +12,8 @@ use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 
 /// The mark bit of a connection that this host forwards.
 pub const MARK_FORWARDED: u32 = 0x8000_0000;
-/// The mark bit of a connection whose client the forwarding host has already checked. The rules in
-/// `DOCKER-USER` do not apply to it.
+/// The mark bit of a forwarded connection whose client was already checked by the host that forwards it. The
+/// rules in `DOCKER-USER` do not apply to such a connection.
 pub const MARK_ACCEPTED: u32 = 0x4000_0000;
 /// The mark bits that hold the number of the forwarding host, if that host preserves the client's address.
 /// They are zero if the connection is masqueraded.

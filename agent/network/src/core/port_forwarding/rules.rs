@@ -112,8 +112,8 @@ fn port_matches<'a>(ports: impl Iterator<Item = &'a ForwardedPort> + Clone) -> V
         .collect()
 }
 
-/// Chooses the destination of each new connection. The swarm's own hosts and containers are always allowed,
-/// as they are in Skep.
+/// Returns the chains that choose the destination host of each new connection. As in Skep's routing mesh, the
+/// swarm's own hosts and containers may always connect.
 fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: &[Interface]) -> String {
     let bridges = interfaces.iter().map(|interface| interface.name.as_str());
     let bridges = bridges.filter(|name| is_docker_bridge(name)).chain(["lo"]);
@@ -154,7 +154,8 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
         (!entries.is_empty()).then(|| format!("{} dport vmap {}", protocol.as_str(), nft_set(entries)))
     };
     let ports = [Transport::Tcp, Transport::Udp].into_iter().filter_map(by_port);
-    // A service on port 53 must not get the DNS queries of Skep's containers.
+    // Skip packets to `RESOLVER`, so that a service on port 53 does not get the DNS queries of Skep's
+    // containers.
     text += &chain(
         "ports",
         [format!("ip daddr {RESOLVER} return")].into_iter().chain(ports),
@@ -321,7 +322,8 @@ fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
         "fib daddr type local ct original zone set udp dport map {}",
         nft_set(zones)
     );
-    // Packets that the host sends to itself already have their zone when they arrive on the loopback.
+    // The prerouting chain skips the loopback. Packets that the host sends to itself already got their
+    // conntrack zone in the output chain.
     base_chain(
         "zones",
         "filter hook prerouting priority raw",

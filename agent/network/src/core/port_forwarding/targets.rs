@@ -89,7 +89,7 @@ impl TargetHealth {
             };
             let [service_result, host_result] = tests_for(host, port, target).map(result);
             // A successful connection to `TEST_PORT` shows only that the host is up, because Docker Swarm
-            // itself may listen on that port. So it ranks no higher than `Refused`.
+            // itself may listen on that port. So this success ranks no higher than `Refused`.
             service_result.max(host_result.min(ConnectResult::Refused))
         };
         let is_eligible = |target: &Ipv4Addr| {
@@ -121,8 +121,8 @@ impl TargetHealth {
 }
 
 /// Returns two connection tests of `target`: one for the service's port, and one for the host's `TEST_PORT`.
-/// Ports of the routing mesh that have the same targets share the first test, which uses one of their TCP
-/// ports.
+/// If several ports of the routing mesh have the same target hosts, only one TCP port among them is tested,
+/// and its result counts for all.
 fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [ConnectTest; 2] {
     let this_port = Some(port).filter(|port| port.needs_address);
     let mut similar = this_port

@@ -38,8 +38,8 @@ pub fn plan_changes(placements: &Placements, active: &BTreeSet<u32>, installed: 
         if active.contains(index) {
             desired.addresses.insert((interface.index, placement.address));
         }
-        // Every node installs the route in advance, because replies need the route as soon as a takeover
-        // happens.
+        // Install the route to the floating IP's subnet even if this node is not the active node. Replies
+        // need the route as soon as a takeover happens.
         desired
             .routes
             .extend(interface.route.map(|subnet| (interface.index, subnet)));

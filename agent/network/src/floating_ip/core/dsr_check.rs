@@ -16,8 +16,8 @@ use skep_model::Dsr;
 
 /// Interval between two test datagrams to a node.
 pub const SEND_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a node's test datagrams must be missing before the network counts as dropping them. This time
-/// spans several datagrams.
+/// How long a node's test datagrams must be missing before the network counts as dropping them. The node
+/// sends several datagrams in this time.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(22);
 const MAGIC: u32 = u32::from_be_bytes(FOREIGN_MAGIC);
 const IP_HEADER_LEN: usize = 20;
@@ -82,8 +82,8 @@ impl DsrDetector {
         self.last_received.insert(node, now);
     }
 
-    /// Returns the verdict, and the nodes whose datagrams are missing. `responsive` has the nodes that
-    /// respond to probes.
+    /// Returns whether mode `dsr` works, and the nodes whose test datagrams do not arrive. `responsive` has
+    /// the nodes that respond to liveness probes.
     pub fn evaluate(&mut self, responsive: &BTreeSet<u32>, now: Duration) -> (Dsr, BTreeSet<u32>) {
         self.responsive_since.retain(|node, _| responsive.contains(node));
         self.last_received.retain(|node, _| responsive.contains(node));

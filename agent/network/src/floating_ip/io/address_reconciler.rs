@@ -73,8 +73,8 @@ struct Worker {
     sources: Sources,
     liveness: Liveness,
     interfaces: Interfaces,
-    /// The interface of each floating IP, as of the last refresh. It is kept to find the addresses that have
-    /// been removed since, and to delete them from the eBPF map of active nodes.
+    /// The interface of each floating IP, as of the last refresh. The next refresh uses this to find the
+    /// floating IPs that were removed meanwhile, and deletes them from the eBPF map of active nodes.
     placements: Placements,
     /// Indexes of the leases that this node held at the last refresh.
     own_leases: BTreeSet<u32>,

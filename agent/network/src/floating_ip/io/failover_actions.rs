@@ -154,8 +154,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Notify the channel's receivers only if the previous lease was missing or expired. A receiver
-            // waits for a renewal only in those cases.
+            // Notify the channel's receivers only if this node had no valid lease before this renewal. While
+            // a lease is valid, no receiver waits for its renewal.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

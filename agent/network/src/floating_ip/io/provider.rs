@@ -18,11 +18,12 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::floating_ip::io::provider_hook::{HookError, Location, Provider};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// The delays, in seconds, between the checks that an address has moved after the provider accepted the
-/// request. If the last check fails, the request counts as failed.
+/// After the provider accepts a request to move an address, this node checks several times whether the
+/// address has moved. These are the delays before the checks, in seconds. If the last check fails, the
+/// request counts as failed.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
-/// After a move, the address is checked more often for this long, because a request from the previous active
-/// node may still take effect.
+/// For this long after a move, the address is checked at `SETTLE_INTERVAL` instead of `CHECK_INTERVAL`. A
+/// request from the previous active node may still take effect and move the address back.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between routine checks. It is long because the user's other tools share the provider's rate
@@ -175,7 +176,8 @@ impl Reconciler {
             return Ok(false);
         };
         tracing::info!(%address, from = location, "requesting the address from the provider");
-        // An error stays visible until a retry succeeds.
+        // After a failed attempt, do not report `Moving`, so that the error stays visible until a retry
+        // succeeds.
         if !self.is_failing {
             self.report(ProviderState::Moving, &location).await;
         }

@@ -24,8 +24,8 @@ pub struct GatewayInput {
 }
 
 impl GatewayInput {
-    /// Omits the bans if the gateway trusts no proxy. Without proxies, the data plane sees every client's
-    /// address and enforces the bans itself.
+    /// Combines the gateway's configuration with the bans. Omits the bans if the gateway trusts no proxy: the
+    /// data plane then sees every client's address, and enforces the bans itself.
     pub fn new(feed: Feed, assignments: &Assignments, bans: &DenyRules) -> GatewayInput {
         let bans = match assignments.trusted_proxies.is_empty() {
             true => DenyRules::default(),

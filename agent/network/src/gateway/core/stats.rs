@@ -14,8 +14,8 @@ mod metrics;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The window advances in steps of this length.
 const WINDOW_STEP: Duration = Duration::from_secs(5);
-/// Max number of tracked routers. At the limit, routers without a request in the window are evicted. If that
-/// is not enough, new routers are not counted.
+/// The max number of gateway routers that have counters. At the limit, routers without a request during the
+/// last `WINDOW` are evicted. If the limit is still reached, requests to new routers are not counted.
 const MAX_ROUTERS: usize = 10_000;
 
 /// The gateway's request statistics since the agent started.

@@ -56,8 +56,9 @@ impl Links {
     }
 
     /// Repairs the host end of each veth whose settings differ from what [`Links::create_endpoint_veth`] set
-    /// up. Returns the errors. Neighbour entries and sysctls are checked only with `full`, because reading
-    /// them is slow. They must be polled, because they can change without a netlink event.
+    /// up. Returns the errors. Neighbour entries and sysctls are slow to read, so they are checked only if
+    /// `full` is set. The caller must set `full` regularly, because these settings can change without a
+    /// netlink event.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,

@@ -28,7 +28,8 @@ impl Links {
         inside.remove(TUNNEL_NAME).await?;
         inside.create_vxlan(TUNNEL_NAME, port).await?;
         let index = inside.index_of(TUNNEL_NAME).await?;
-        // The device's socket stays in the namespace where the device was made.
+        // Move the device to the node's namespace. The device's UDP socket stays behind in the tunnel's
+        // namespace, where the device was created.
         let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
         let change = LinkUnspec::new_with_index(index).setns_by_fd(node.as_raw_fd());
         inside.set("move", TUNNEL_NAME, change.build()).await

@@ -160,7 +160,8 @@ fn network_conflict(task: &TaskAssignment, desired: &DesiredState) -> Option<Str
             .get(&n.network_id)
             .is_some_and(|n| n.ingress)
     };
-    // Replies to clients of the routing mesh would leave through the gateway of the node-local network.
+    // A task cannot be in the routing mesh and also on a node-local network: its replies to the mesh's
+    // clients would leave through the node-local network's gateway.
     (task.has_node_local_network() && task.networks.iter().any(is_ingress)).then(|| {
         String::from(
             "a container on a network of the node's own cannot be reached through the routing mesh: publish its ports with mode=host",

@@ -9,8 +9,8 @@ use skep_volume::FetchImage;
 use super::{Outcome, Worker, reject_or_retry, rejected};
 
 impl Worker {
-    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled
-    /// if the task is no longer desired.
+    /// Pulls the task's image. A failed pull is an error only if the node has no copy of the image. The pull
+    /// is cancelled if the task is no longer desired.
     pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
         let spec = &task.spec.container;
         let present = self

@@ -212,8 +212,8 @@ impl Worker {
     }
 }
 
-/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to
-/// have its own firewall.
+/// Whether connection tracking can be turned off in the container. It can if the container is only on overlay
+/// networks, and lacks `NET_ADMIN`, which it would need for its own firewall rules.
 fn can_skip_conntrack(task: &TaskAssignment) -> bool {
     !task.networks.is_empty() && !task.has_node_local_network() && !task.spec.container.has_net_admin()
 }

@@ -67,7 +67,8 @@ pub fn to_restic_node(source: &SourceFile) -> Result<Node, Error> {
         meta.links = entry.links.into();
     }
     for Xattr { name, value } in attributes.xattrs {
-        // The library does not export the type of an attribute, but it can parse one.
+        // `rustic_core` does not export its type for extended attributes, so a value is built by
+        // deserializing JSON.
         let parsed = String::from_utf8(name)
             .ok()
             .and_then(|name| serde_json::from_value(json!({"name": name, "value": null})).ok());

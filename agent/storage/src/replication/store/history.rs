@@ -50,9 +50,9 @@ impl<'a> History<'a> {
         Ok(bytes)
     }
 
-    /// Saves what is needed to go back from the index `new` to the last committed state, which has this
-    /// `number` and the index `old`. The files of that state must still be unchanged. Returns the disk space
-    /// that the saved data takes.
+    /// Saves what is needed to undo a commit. `number` and `old` are the number and the index of the last
+    /// committed state, and `new` is the index of the next state. The files must still have the contents of
+    /// the last committed state. Returns the disk space that the saved data takes.
     pub fn add(
         &self,
         number: u64,

@@ -26,8 +26,9 @@ impl Witness {
         }
     }
 
-    /// Grants or refuses a renewal. Also grants an epoch that this witness does not know yet. This is safe,
-    /// because a grant can only delay a vote.
+    /// Grants or refuses a request to renew a lease. A request is granted even if this witness does not know
+    /// its epoch (version of the lease's terms) yet. This is safe, because a grant can only delay this
+    /// witness's vote for a failover.
     pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
         if request.kind() != Kind::Renew || request.witness_id != self.id {
             return None;

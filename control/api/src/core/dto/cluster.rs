@@ -35,8 +35,8 @@ impl From<&skep_model::Cluster> for ClusterInfo {
             id: cluster.id.clone(),
             meta: MetaDto::from(&cluster.meta),
             spec: cluster.spec.with_defaults(),
-            // During a rotation, nodes trust the old root, but the new root signs their certificates (moby
-            // daemon/cluster/convert/swarm.go).
+            // While the root certificate is being rotated, nodes still trust the old root, but the new root
+            // signs their certificates (moby daemon/cluster/convert/swarm.go).
             tls_info: tls_info(&cluster.root_ca_cert, trusted_roots::signing(cluster)),
             root_rotation_in_progress: cluster.root_rotation.is_some(),
             default_addr_pool: cluster.default_address_pools_set.then(|| {

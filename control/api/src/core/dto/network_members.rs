@@ -25,8 +25,8 @@ pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mu
     }
 }
 
-/// Counts the used or reserved addresses of each subnet, and the available ones. Recently freed addresses
-/// that are still in quarantine count as available.
+/// Counts, for each subnet, the addresses that are used or reserved, and those that are available. A recently
+/// freed address counts as available, even while it is in quarantine (held back from reuse).
 pub fn status(state: &ClusterState, network: &Network) -> Value {
     let mut allocator = AddressAllocator::new(state, Timestamp::MAX);
     let subnets = allocator.usage(network).into_iter().map(|usage| {

@@ -80,8 +80,8 @@ pub struct ManagerStatus {
     pub addr: String,
 }
 
-/// A cache of the `TLSInfo` values that a node can have. Building one parses a certificate, which is too slow
-/// to repeat for each node in a list.
+/// A cache of the `TLSInfo` values that a node can have. Building a `TLSInfo` requires parsing a certificate,
+/// which is too slow to repeat for each node in a list.
 pub struct TlsInfos {
     root_digest: Vec<u8>,
     trusting: Value,
@@ -110,8 +110,8 @@ impl TlsInfos {
         }
     }
 
-    /// Returns the node's `TLSInfo`: its trusted root and its issuer. `docker node ls` shows the TLS status
-    /// as ready when both match the swarm's.
+    /// Returns the node's `TLSInfo`: the root that the node trusts, and the issuer of its certificate.
+    /// `docker node ls` shows the TLS status as ready when both match the swarm's `TLSInfo`.
     fn for_node(&self, node: &skep_model::Node) -> &Value {
         match &self.rotated {
             Some((digest, info)) if *digest == node.issuer_digest => info,

@@ -19,9 +19,9 @@ use crate::rpc::wire::ManagerMessage;
 
 /// The delay before the next round, if a node is still waiting for its assignments.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The pause after a round is this duration times the number of sessions, plus [`PAUSE_PER_MESSAGE`] for each
-/// message sent. In a large and busy swarm, the pause batches changes into fewer messages, and leaves the
-/// leader time for its other work.
+/// The pause after a round of assignment updates is this duration times the number of sessions, plus
+/// [`PAUSE_PER_MESSAGE`] for each message sent. In a large and busy swarm, the pause batches changes into
+/// fewer messages, and leaves the leader time for its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// Pauses shorter than this are skipped, so a small swarm never waits.
@@ -74,8 +74,8 @@ struct Round {
     is_unfinished: bool,
 }
 
-/// Runs a round whenever the state, the sessions or their acknowledgements change. Runs while this manager
-/// leads.
+/// Sends the nodes their changed assignments whenever the state, the sessions or their acknowledgements
+/// change. Runs while this manager leads.
 pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Arc<ClusterState>>) {
     let mut feed = Feed::default();
     loop {
@@ -216,7 +216,8 @@ impl Dispatcher {
         let mut inner = self.inner.lock();
         inner.set_heartbeat_period(heartbeat_period(state));
         // A removed node can still send heartbeats for a moment, which adds it to `last_heartbeats` again. So
-        // also clean up if that map has more nodes than the state.
+        // the cleanup runs not only when nodes have changed, but also when that map has more nodes than the
+        // state.
         if old.nodes.changes_to(&state.nodes).next().is_some()
             || inner.last_heartbeats.len() > state.nodes.len()
         {

@@ -11,8 +11,8 @@ use crate::raft::record::*;
 use crate::raft::types::*;
 
 impl LogStore {
-    /// Purges the entire log if it ends before the snapshot. That happens after a crash during the
-    /// installation of a snapshot from the leader. Blocking.
+    /// Purges the entire log if its last index is lower than the snapshot's. That happens after a crash
+    /// during the installation of a snapshot from the leader. Blocking.
     ///
     /// openraft has the same check, but compares terms before indexes. So it would keep the shorter log of a
     /// former leader, and the next append would leave a gap.

@@ -93,11 +93,11 @@ pub(super) struct Shared {
     pub(super) sealer: Arc<Sealer>,
     /// Entries that were handed to the writer and are not on disk yet.
     pub(super) pending: RwLock<BTreeMap<u64, LogEntry>>,
-    /// The commit index, which is written with the next transaction. If a crash loses it, entries are merely
-    /// applied later after the restart.
+    /// The commit index, which is written with the next transaction. Losing it in a crash is harmless: after
+    /// the restart, committed entries are merely applied a little later.
     pub(super) committed: Mutex<Option<LogId>>,
-    /// The id of the last appended entry, whether or not it is on disk. After a truncation, it stays until
-    /// another entry is appended.
+    /// The id of the last appended entry, whether or not it is on disk. Truncating the log does not reset
+    /// this id, so it may name a removed entry until the next append.
     pub(super) tip: Mutex<Option<LogId>>,
     pub(super) sizes: Mutex<Sizes>,
     /// Stops the manager when a write fails.

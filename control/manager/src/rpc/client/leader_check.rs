@@ -1,7 +1,7 @@
-//! Decides whether a node keeps waiting for a silent manager. An overloaded leader responds late. If nodes
-//! reconnected, each would cost the leader a TLS handshake and a complete set of assignments. So the node
-//! asks the other managers, which still receive the leader's heartbeats. It keeps its session as long as they
-//! report the same leader.
+//! Decides whether a node keeps waiting for a silent manager. The manager may only be an overloaded leader.
+//! Reconnecting would add to its load, with a TLS handshake and a complete set of assignments for each node.
+//! So the node asks the other managers, which still receive the leader's heartbeats. The node keeps its
+//! session as long as they report the same leader.
 //!
 //! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead
 //! host.

@@ -32,8 +32,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const NO_MANAGER: &str = "no manager is known";
-/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from
-/// an address that has too many (`rpc/core/unauthenticated.rs`).
+/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes if too
+/// many from one address are in progress (`rpc/core/unauthenticated.rs`).
 const MAX_CONCURRENT_DIALS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -109,8 +109,8 @@ impl NodeClient {
                     _ if last_error == NO_MANAGER => {
                         last_error = format!("{address} did not respond in time")
                     }
-                    // The deadline cut this attempt short, so keep the previous error, which is more
-                    // informative.
+                    // The deadline cut this attempt short. Keep the previous attempt's error in the message,
+                    // because it says more than the timeout does.
                     _ => last_error = format!("{last_error}; then {address} did not respond in time"),
                 }
             }
@@ -188,9 +188,9 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid
-    /// until the node renews again with the new certificate. The caller should test the new certificate with
-    /// [`Self::verify_identity`], then store and publish it.
+    /// Requests a new certificate for this node, using the old certificate to authenticate. The old
+    /// certificate stays valid until the node renews again with the new certificate. The caller should test
+    /// the new certificate with [`Self::verify_identity`], then store and publish it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
         let (key_pem, csr_pem) = generate_csr()?;
         let request = RenewRequest { csr_pem };

@@ -23,8 +23,8 @@ pub fn update(state: &mut ClusterState, id: &VolumeId, change: impl FnOnce(&mut 
     }
 }
 
-/// Creates the record of a volume that adopts whatever data the node has under that name. Returns the
-/// record's id.
+/// Creates a `VolumeRecord` for the volume `name` on the node, and returns its id. Whatever data the node
+/// already has under that name becomes the volume's data.
 pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> VolumeId {
     // Derive the id from a key that only managers know. A worker then cannot guess the id to claim a volume
     // that was never assigned to it.
@@ -44,8 +44,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name
     id
 }
 
-/// Creates missing volume records before a backup, replication or move. A record is missing if no task has
-/// needed one, or if a label was added later.
+/// Creates a `VolumeRecord` for each of the node's volumes in `names` that has none. Called before a backup,
+/// replication or move. A record is missing if no task has needed one, or if a label was added later.
 pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, names: &[String]) {
     for name in names {
         if local_volumes::record(state, node_id, name).is_some() {
@@ -174,8 +174,8 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, node_
     state.volumes.insert(id.clone(), Arc::new(record));
 }
 
-/// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as
-/// this node, with the same data.
+/// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined the
+/// swarm under the new id `node_id`, and still has the data.
 pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &NodeId) {
     let name = std::slice::from_ref(&record.name);
     let replications = state.volume_replications.values_mut();
@@ -191,7 +191,7 @@ fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: 
     let name = std::slice::from_ref(&record.name);
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
     let is_stale = |task: &&Task| match local_volumes::node_with_data(task) {
-        // For a live task, `node_id` already says where its data is.
+        // A live task on the volume's node needs no update: its `node_id` already says where the data is.
         _ if local_volumes::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
         node_id => *node_id != record.node_id && !task.is_data_elsewhere,
     };

@@ -33,8 +33,9 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
     Ok(Applied::default())
 }
 
-/// Updates the volumes' `replicas` from the markers (volume id and generation) that the node has found on its
-/// disk. Returns the ids of all volumes that are recorded on the node or reported by it.
+/// Updates `VolumeRecord::replicas`, the list of a volume's other copies, from the markers (volume id and
+/// generation) that the node has found on its disk. Returns the ids of all known volumes that the managers
+/// expect on the node or that the node has reported.
 fn set_replicas(state: &mut ClusterState, node_id: &NodeId, markers: &[VolumeMarker]) -> BTreeSet<VolumeId> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
@@ -70,9 +71,9 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // A report normally establishes the volume, which ties its tasks to this node. A volume that adopts
-    // existing data is established only once a task runs on it. Until then, a task that cannot start on this
-    // node may still be scheduled elsewhere.
+    // When the node reports that the data is in place, set `is_established`, which ties the volume's tasks to
+    // this node. The exception is a volume that adopts the node's existing data (`Adopt`). It is established
+    // only once a task runs on it, so a task that cannot start on this node may still be scheduled elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);
@@ -94,9 +95,9 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     }
 }
 
-/// Relocates the volume to a node that has reported a valid copy. That is either a newer generation than the
-/// recorded one, or the data of the volume's host after it has rejoined as a new node. Does nothing if a task
-/// may have written to the data on the recorded node in the meantime.
+/// Relocates the volume to a node that has reported a valid copy of it. A copy is valid if it is newer than
+/// the generation in the `VolumeRecord`, or if it is on the volume's own host, which has rejoined as a new
+/// node. Does nothing if a task may meanwhile have written to the data on the node that the record names.
 fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -120,8 +121,8 @@ fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
     establish(state, at, id);
 }
 
-/// Marks the node's volumes as lost, unless its host has rejoined with them. Call this after the node was
-/// removed.
+/// Marks the volumes of a removed node as lost, unless the node's host has rejoined the swarm and still has
+/// their data. Call this after the node was removed.
 pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) {
     state.volume_scans.remove(&node.id);
     for id in set_replicas(state, &node.id, &[]) {

@@ -37,8 +37,9 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
 }
 
 /// Whether a redeployed slot may leave its old volume behind and get a new one, as in Swarm. This is allowed
-/// if the slot's constraints exclude the old node, or if the slot is an additional replica and the old node
-/// accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
+/// if the task's constraints exclude the volume's node. It is also allowed for the second and later replicas
+/// of a service if the volume's node is not ready and active. A volume that was moved, backed up or
+/// replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -90,8 +91,8 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
     }
 }
 
-/// Creates the record of a volume on the node. The slots of tasks that already read the volume there become
-/// its `users`.
+/// Creates the `VolumeRecord` for the volume `name` on the node. If live tasks on the node already mount the
+/// volume, their slots are added to the record's `users`.
 fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId, name: &str) -> VolumeId {
     let follows = |task: &Task| {
         let mut mounts = lookup::mounts(state, task).into_iter();
@@ -110,9 +111,9 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &NodeId,
     id
 }
 
-/// Relocates a volume that has no data yet to the task's node. If that node already has a volume of the same
-/// name and there is no backup to restore, the record `id` is deleted instead. The slots that used it then
-/// use the node's existing volume.
+/// Relocates the volume `id`, which has no data yet, to the task's node. There is one exception: that node
+/// already has a volume of the same name, and `id` has no backup to restore. In that case the record of `id`
+/// is deleted, and its slots use the node's existing volume.
 fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -167,9 +168,9 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
     }
 }
 
-/// Called when a task has started running. If one of its volumes adopts the node's existing data (`Adopt`),
-/// records that the node has this volume's data. For other volumes only the node's report proves that,
-/// because the task may have started on an earlier generation of the data.
+/// Called when a task has started running. For each of its volumes that adopts the node's existing data
+/// (`Adopt`), notes in the `VolumeRecord` that the node has the data. For other volumes, a running task is no
+/// proof of that, because it may have started on an earlier generation. They wait for the node's report.
 pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {

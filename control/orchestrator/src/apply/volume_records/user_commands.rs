@@ -97,8 +97,8 @@ fn choose_node(
     Ok(Applied::default())
 }
 
-/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes keep the current data under
-/// another name.
+/// Replaces the volumes' data with a backup, or with an empty volume. The replaced data stays on the volumes'
+/// nodes under another name.
 fn replace_data(
     state: &mut ClusterState,
     at: ApplyContext,

@@ -52,9 +52,9 @@ pub fn reconcile<'a>(
     }
 }
 
-/// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a
-/// stray task would never end by itself, this function shuts it down. The other stray tasks may finish.
-/// Returns whether any stray task is still running.
+/// Handles stray tasks, which belong to no run because they began before the service had a schedule. Shuts
+/// down those that would never end by themselves, and lets the others finish. Returns whether any stray task
+/// is still running.
 fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any_running = false;
     for task in slots.values().flatten().filter(|t| occupies_slot(t)) {

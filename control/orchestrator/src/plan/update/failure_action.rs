@@ -59,8 +59,8 @@ pub fn complete(round: &mut Round, service: &Service) {
 }
 
 /// Pauses the update or rolls it back if too many tasks have failed, or if a `waiting` task takes too long to
-/// start. The argument `failed` is the result of the function [`failed`]. Returns whether the update was
-/// stopped.
+/// start. `failed` is the task that failed last if there are too many failures, and `None` otherwise (see the
+/// function [`failed`]). Returns whether the update was stopped.
 pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
     let action = update_settings::config(service).failure_action();
     if action != FailureAction::Continue

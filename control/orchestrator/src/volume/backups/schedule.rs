@@ -147,7 +147,8 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
         .writers
         .iter()
         .map(|(service, _)| backup_labels::schedule(&service.spec).unwrap_or(&repository.schedule));
-    // Only `off` fails to parse here. All other values were validated before they were stored.
+    // Skip schedules that do not parse. Only the value `off` does not, because all other values were
+    // validated before they were stored.
     texts
         .filter_map(|text| Schedule::parse(text, zone).ok())
         .collect()
@@ -168,7 +169,8 @@ pub fn due_at(state: &ClusterState, node_id: &NodeId, group: &ConsistencyGroup) 
         !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
     };
     let saved = local.map(|record| record.filter(is_current).and_then(VolumeRecord::last_backup_at));
-    // `None` sorts first, so one volume without a current backup makes the group count as never backed up.
+    // `None` sorts before any time. So if one volume has no backup of its current generation, the whole group
+    // counts as never backed up.
     match saved.min()? {
         None => {
             let with_data = group

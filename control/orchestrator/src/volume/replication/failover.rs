@@ -27,8 +27,8 @@ pub fn complete_standbys<'a>(
     replications
 }
 
-/// Whether the node can still provide the data of these volumes. If so, no standby may take over. False for a
-/// node that cannot run tasks, because its disk may have failed.
+/// Whether the node can still provide the data of these volumes. If so, no standby may take over. Returns
+/// false for a node that cannot run tasks, because its disk may have failed.
 pub fn has_source(state: &ClusterState, node_id: &NodeId, names: &[String]) -> bool {
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names
@@ -149,7 +149,8 @@ pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Re
             ..VolumeMove::default()
         })
     };
-    // Use the newest standby that can take over. If none can, return the error of the newest.
+    // Use the newest standby that can take over. If none can, return the reason why the newest standby
+    // cannot.
     let mut results = complete_standbys(state, node_id, volumes)
         .into_iter()
         .map(fail_over_to);
@@ -182,8 +183,8 @@ pub fn for_volumes<'a>(
     })
 }
 
-/// Lists the data that source nodes have kept after failovers. Each item is the name of the kept data, and
-/// its failover.
+/// Lists the data that source nodes have kept after failovers. Each item has the name under which the data is
+/// kept, and the failover that left it behind.
 pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
     let all = state
         .volume_moves

@@ -44,7 +44,8 @@ pub fn plan(
             .lease(state)
             .filter(|lease| !needed.contains(&&lease.terms.id));
         if state.is_ready(group.node_id) {
-            // Without enough nodes, the lease is removed, and only a user can start a failover.
+            // If the swarm has too few nodes to serve as witnesses, skip the group. Its lease is then removed
+            // below, and only a user can start a failover.
             let Some(witnesses) = choose_witnesses(state, group, lease) else {
                 continue;
             };
@@ -73,9 +74,9 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // Remove a lease only when its node can be notified. Witnesses stop renewing a removed lease, so an
-        // uninformed node would freeze its tasks. If a standby has taken over, keep the lease until the old
-        // node has stopped the tasks.
+        // Remove a lease only when the node that holds it can be told. The witnesses stop renewing a removed
+        // lease, so a node that still relies on it would freeze its tasks. If a standby has taken over, keep
+        // the lease until the old node has stopped the tasks.
         let can_notify_node = state.is_ready(&lease.node_id)
             && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
         if can_notify_node || !state.nodes.contains_key(&lease.node_id) {
@@ -135,12 +136,12 @@ fn next_epoch(
     })
 }
 
-/// Chooses two or four witnesses, and returns them sorted. Returns `None` if the swarm has fewer than three
-/// nodes.
+/// Chooses two or four witnesses, the nodes that renew the lease, and returns their sorted ids. Returns
+/// `None` if the swarm has fewer than three nodes.
 ///
-/// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if two of
-/// them are workers. So losing all managers freezes no task as long as another worker is up. Ties go to the
-/// current witnesses, and then to the standby node.
+/// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if all four
+/// are up and at least two are workers. So losing all managers freezes no task as long as another worker is
+/// up. Ties go to the current witnesses, and then to the standby node.
 fn choose_witnesses(
     state: &ClusterState,
     group: &ConsistencyGroup,

@@ -35,8 +35,8 @@ impl Candidate {
     }
 }
 
-/// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and
-/// `empty`.
+/// Lists the data that a user can choose for the volume with `skep volume choose`: first the data on nodes,
+/// then the standby copy, the backup, and `empty`.
 pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     let mut all = Vec::new();
     let mut add = |name: String, description: &str, at| {

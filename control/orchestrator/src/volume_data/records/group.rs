@@ -75,8 +75,9 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
-    /// Whether a backup may replace the volume's data. Labels can disable that, and stale data can break
-    /// clustered software.
+    /// Whether a backup may be restored over the volume's data. False if all tasks that write to the volume
+    /// are excluded from backups. Also false if one of them is excluded as clustered software, which stale
+    /// data can break.
     pub fn uses_backups(&self, record: &VolumeRecord) -> bool {
         let writers: Vec<(&Service, &Task)> = (self.tasks.iter())
             .filter(|task| local_volumes::written_by(self.state, task).contains(&record.name))

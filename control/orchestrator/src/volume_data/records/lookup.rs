@@ -16,8 +16,8 @@ pub struct LocalMount {
     /// Whether the volume belongs to the task's slot, wherever that slot runs. If false, each node has its
     /// own volume, as for a global service.
     pub follows_slot: bool,
-    /// Whether the volume needs a record. False if the task only reads the volume, or if the volume is a
-    /// cache.
+    /// Whether the managers must keep a `VolumeRecord` for the volume. False if the task only reads the
+    /// volume, or if the volume is a cache.
     pub needs_record: bool,
 }
 
@@ -104,8 +104,8 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option
         .then_some(record)
 }
 
-/// Returns the node's volume called `name`. If there is none, returns a lost volume of that name from an
-/// earlier node with the same host name.
+/// Returns the node's volume called `name`. If there is none, returns a volume of that name that was lost
+/// when an earlier node with the same host name was removed.
 fn host_volume<'a>(state: &'a ClusterState, node_id: &NodeId, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local_volumes::record(state, node_id, name).or_else(|| {
@@ -166,8 +166,8 @@ pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
 
-/// Whether the tasks that use the volume must run on its node. If no task has ever run on the volume, a task
-/// that fails to start may be scheduled elsewhere.
+/// Whether the tasks that use the volume must run on its node. This is not the case for a new volume on which
+/// no task has run, so a task that fails to start there may be scheduled elsewhere.
 pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
     let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
     !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
@@ -216,15 +216,17 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the copy that a node has reported (`replica`) is newer than the recorded data. If the record says
-/// that its generation has no data yet, a copy of the same generation also counts as newer. A node may have
-/// received that generation's data after the record was saved.
+/// Whether the copy that a node has reported (`replica`) is newer than the data that the managers' `record`
+/// describes. A copy of a higher generation is always newer. A copy of the same generation is newer if the
+/// record says that this generation has no data yet: the node may have received the data after the record was
+/// saved.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// Returns the newest copy on any node that is newer than the record. Applies only to unverified records: the
-/// managers were restored from an old state, and may have forgotten later generations of the volume.
+/// Returns the newest reported copy of the volume, if it is newer than the data that `record` describes.
+/// Always `None` unless `record.is_unverified` is set. That flag means that the managers were restored from
+/// an old state, and may have forgotten later generations of the volume.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -254,8 +256,9 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
     })
 }
 
-/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`. It
-/// is also on the same host, or shares a slot in `users` with `lost`.
+/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`,
+/// and one of the same slots in `users`. If `lost` has no users, the replacement must have the same host name
+/// instead.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
     local_volumes::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,

@@ -12,8 +12,8 @@ use crate::volume_data::local_volumes::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
-    /// Whether the task's volumes have records. If so, the records determine the task's node. Otherwise the
-    /// history of its slot does.
+    /// Whether the managers have a `VolumeRecord` for the task's volumes. If so, the records determine the
+    /// task's node. Otherwise the earlier tasks of its slot do.
     pub is_recorded: bool,
     /// The only node that may run the task.
     pub node_id: Option<&'a NodeId>,
@@ -84,7 +84,8 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
     let mut exclusions = Vec::new();
-    // These nodes have only a leftover volume of the same name. They are used if no other node is eligible.
+    // The nodes that have another volume of the same name, but only a leftover one. Such a node is used only
+    // if no other node is eligible.
     let mut last_resort = Vec::new();
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
         for other in local_volumes::named(state, &record.name).filter(|other| other.id != record.id) {
@@ -113,7 +114,8 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     if !state.ready_nodes().any(|node| is_eligible(&exclusions, node)) {
         return exclusions;
     }
-    // All tasks of the group go to the first task's node, so that node must suit the other tasks too.
+    // All tasks that share these volumes will run on the node that the first task gets. So exclude each node
+    // on which one of the other tasks may not run.
     for node_id in state.nodes.keys() {
         let mut others = group.tasks.iter().skip(1);
         if let Some(task) = others.find(|task| !lookup::allows(state, task, node_id)) {
@@ -143,8 +145,8 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the volume `other` is left over from a scale-down: only removed replicas used `other`, and their
-/// services also use `record`.
+/// Whether the volume `other` is left over from a scale-down. That is the case if only removed replicas used
+/// `other`, and their services also use the volume `record`.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {

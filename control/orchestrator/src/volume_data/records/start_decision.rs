@@ -117,8 +117,8 @@ fn failed_precondition<'a>(group: &VolumeGroup<'a>, record: &'a VolumeRecord) ->
     (is_doubtful || has_newer).then_some(Reason::Unavailable)
 }
 
-/// Finds two volumes whose data would be from different times after a recovery. The first is a volume that
-/// would be restored from its backup.
+/// Finds two volumes of the group whose data would be from different times if the `gone` volumes were
+/// restored from their backups. The first volume of the pair is one that would be restored.
 fn inconsistency<'a>(
     group: &VolumeGroup<'a>,
     gone: &[&'a VolumeRecord],

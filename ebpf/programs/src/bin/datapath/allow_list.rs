@@ -17,7 +17,8 @@ use crate::verdict::{Code, UNDECIDED, drop, refuse};
 #[inline(never)]
 pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     let headers = &scratch.headers;
-    // Use the flow's source, because the packet may be an ICMP error from a router.
+    // Check the flow's source instead of the source in the IP header, because the packet may be an ICMP error
+    // from a router.
     let address = headers.tuple.source_be.address();
     let key = AllowedKey {
         set: scratch.published.allowed | A::KEY_BIT,
@@ -40,8 +41,8 @@ pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Code {
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return drop(reason);
     }
-    // Let the client's resets through. The client responds to our reset with its own, which closes the
-    // connection at the task.
+    // Let the client's resets through. Its other segments are refused with a reset below. The client responds
+    // with a reset of its own, which must reach the task to close the connection there.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;
     }

@@ -16,8 +16,8 @@ use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, out_of};
 use crate::verdict::{Code, PASS, drop};
 
-/// Handles ARP from a container. `scratch.network` must be the interface's network. Probes (RFC 5227) and
-/// announcements are dropped, because addresses cannot conflict.
+/// Handles ARP from a container. `scratch.network` must be the interface's network. ARP probes (RFC 5227) and
+/// announcements are dropped: they detect address conflicts, which cannot occur here.
 #[inline(never)]
 pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     let Some(arp) = parse::arp(skb) else {
@@ -39,11 +39,12 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task replies to clients of published ports from its ingress address. Such a client may have any
-    // address, even one inside the task's subnets, so the task may send an ARP request for it.
+    // Answer every request from the task's ingress address, whatever its target. The task replies to clients
+    // of published ports from that address. A client may have an address inside one of the task's subnets,
+    // and the task then sends an ARP request for the client.
     let is_for_client = arp.sender_be == scratch.ingress_be;
-    // Check both the source address's network and the interface's network. A container may send on an
-    // interface other than the one that has the source address.
+    // Look for the target both in the source address's network and in the interface's network. They can
+    // differ, because a container may send on an interface other than the one that has the source address.
     if !is_for_client
         && !is_neighbour(network, arp.target_be)
         && !is_neighbour(scratch.network, arp.target_be)
@@ -133,8 +134,8 @@ pub fn now_ns() -> u64 {
     unsafe { bpf_ktime_get_ns() }
 }
 
-/// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the most likely
-/// address, and is checked first, to save a map lookup.
+/// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the address that most
+/// likely matches. If it does match, no map lookup is needed.
 #[inline(always)]
 pub fn is_own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
     if mac[0] != 0x02 || mac[1] != 0x42 {

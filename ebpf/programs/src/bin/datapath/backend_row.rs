@@ -67,8 +67,8 @@ fn rank_version<A: Family>(scratch: &mut Scratch<A>, version: u32, other: u32) -
 }
 
 global! {
-    /// Returns the latest version of the task list, up to `version`, in which a node may have left the row.
-    /// See `History::last_eviction`.
+    /// Returns the latest version of the task list, up to `version`, in which a node may have left the
+    /// packet's row (its ranked list of tasks). See `History::last_eviction`.
     pub fn last_eviction(scratch, version) = find_last_eviction
 }
 

@@ -105,9 +105,9 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     UNDECIDED
 }
 
-/// Handles a packet to the resolver's address, on any network. Allows only DNS and the metrics port, because
-/// the address belongs to the node and would otherwise expose all its ports. Other traffic must use the
-/// node's real addresses, where the firewall and `is_for_control` apply.
+/// Handles a packet to the resolver's address, on any network. That address belongs to the node, so only DNS
+/// and the metrics port are allowed. Otherwise, containers could reach all ports of the node through it.
+/// Other traffic must use the node's real addresses, where the firewall and `is_for_control` apply.
 #[inline(always)]
 fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;
@@ -124,7 +124,8 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         }
         _ => false,
     };
-    // An ICMP error may be about a packet from any address.
+    // The port was taken from `tuple`. In an ICMP error, `tuple` comes from the quoted packet and may have
+    // any address, so also check that its destination is the resolver.
     if !is_open || headers.tuple.destination_be != headers.destination_be {
         return refuse(DropReason::NotForResolver);
     }
@@ -139,8 +140,8 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     PASS
 }
 
-/// Looks up a source address that belongs to another interface of the container. Returns `false` if the
-/// container does not own the address.
+/// Looks up the packet's source address, which may belong to another interface of the same container. Returns
+/// `false` if the container does not own the address.
 #[inline(always)]
 fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let key = SourceKey {
@@ -293,7 +294,8 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 /// Sends the packet to an endpoint on another node, without translation.
 #[inline(always)]
 fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Code {
-    // Check the packet before rewriting it, because an error reply needs the original source MAC.
+    // Check that the packet can be sent before rewriting it, because an error reply needs the original source
+    // MAC.
     let remote = remote_of(scratch, node);
     if remote == 0 {
         return refuse(DropReason::DeadNode);

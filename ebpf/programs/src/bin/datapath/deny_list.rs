@@ -15,7 +15,8 @@ use crate::verdict::{Code, UNDECIDED};
 pub fn check<A: Family>(scratch: &Scratch<A>) -> Code {
     let key = AllowedKey {
         set: A::KEY_BIT,
-        // Use the flow's source, because the packet may be an ICMP error from a router.
+        // Check the flow's source instead of the source in the IP header, because the packet may be an ICMP
+        // error from a router.
         address: scratch.headers.tuple.source_be.address(),
     };
     let key = Key::new(AllowedKey::BITS, key);

@@ -82,8 +82,9 @@ impl Frame {
 }
 
 /// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This
-/// check runs first and reads the packet directly, because it runs for all overlay traffic. It misses VXLAN
-/// packets with IP options or non-linear headers. Those reach the stack through `uplink.rs`.
+/// check runs for all overlay traffic, so it comes before the normal parsing and reads the packet directly.
+/// It does not recognise VXLAN packets with IP options or non-linear headers. Those reach the stack through
+/// `uplink.rs`.
 #[inline(always)]
 pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
@@ -108,9 +109,9 @@ pub fn accepts(context: &TcContext) -> bool {
         return false;
     }
     let is_plain = frame.u16_be(L3 + 28) == HAS_VNI_BE && frame.u16_be(L3 + 30) == 0;
-    // Of the routing mesh packets, accept only replies. The others may have to be refused or forwarded, which
-    // can fail on the fast path: a driver's encapsulation flag survives decapsulation, and the kernel then
-    // refuses to resize or encapsulate the packet.
+    // Among routing mesh packets, only replies may take the fast path. Other mesh packets may have to be
+    // refused or forwarded, and both can fail here: the encapsulation flag that a driver sets survives
+    // decapsulation, and the kernel refuses to resize or encapsulate a packet with that flag.
     let vni = u32::from_be_bytes([0, frame.byte(L3 + 32), frame.byte(L3 + 33), frame.byte(L3 + 34)]);
     let is_mesh = vni == mesh_vni() || vni == mesh_vni_forwarded();
     if is_mesh && frame.byte(L3 + 39) != MESH_REPLY {
@@ -188,8 +189,8 @@ pub fn decapsulate(context: &TcContext) -> Code {
     let destination_be = frame.u32_be(L3 + 16);
     let vni = frame.u32_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
-    // Drop a packet from the node's own address, as the kernel would. `from_overlay` would accept it, because
-    // the node is in its own peer table.
+    // Drop a packet whose outer source is this node's own address, as the kernel would. `from_overlay` would
+    // accept such a packet, because `PEERS` lists this node too.
     if remote.to_be() == destination_be {
         return drop(DropReason::UnknownPeer);
     }
@@ -300,7 +301,7 @@ fn max_wire_length(skb: &Skb, inner: &[u8; 16], total_length: u32) -> Option<u16
         return u16::try_from(total_length).ok();
     }
     let is_plain = inner[12..15] == [0x08, 0x00, 0x45];
-    // Load from the IP protocol field to the TCP data offset.
+    // Read the bytes from the IP header's protocol field up to the TCP header's data offset field.
     let rest = skb.load::<24>(L3 + 9).ok()?;
     if !is_plain || rest[0] != TCP {
         return None;

@@ -10,8 +10,9 @@ use crate::family::Family;
 use crate::maps::{HANDSHAKES, KNOWN, OPENED, RECENT_SYNS, half_open_flows};
 use crate::scratch::Scratch;
 
-/// Counts a SYN from outside. Returns 1 if it must be dropped because of a flood. A flood begins when there
-/// are more handshakes than the half-open table can hold, because they would then evict each other anyway.
+/// Counts a SYN from outside. Returns 1 if the SYN must be dropped because of a flood. A flood begins when
+/// there are more unfinished handshakes than the half-open table can hold. Beyond that number, their flows
+/// would evict each other anyway.
 #[inline(never)]
 pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {

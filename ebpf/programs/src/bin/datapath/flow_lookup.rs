@@ -15,9 +15,9 @@ use crate::scratch::{NO_PORT, Scratch};
 use crate::{backend_row, flows};
 
 global! {
-    /// Returns 1 if the local task at `index` has the packet's flow. Selects the task if it has the flow, or
-    /// if it is the first checked task that can accept a new flow. The selection is stored in `scratch.task`
-    /// and `scratch.task_port`.
+    /// Returns 1 if the local task at `index` has the packet's flow. Also selects that task, by setting
+    /// `scratch.task` and `scratch.task_port`. A task without the flow is selected only if it can accept a
+    /// new flow and no task has been selected yet.
     pub fn at_task(scratch, index) = find_and_select
 }
 
@@ -99,8 +99,8 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
         }
         if !opens {
             // The packet belongs to a newer connection with the same tuple, so remove the closed flow.
-            // Otherwise the closed flow would capture that connection's packets once `belongs_to_flow` stops
-            // checking acknowledgement numbers.
+            // `belongs_to_flow` tells the two connections apart only for a while after a change of the task
+            // list. After that, the closed flow would capture the newer connection's packets.
             flows::remove_closed(&scratch.key);
         }
         return false;
@@ -111,8 +111,9 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     false
 }
 
-/// Whether the packet belongs to this closed flow. This is uncertain only shortly after the task list has
-/// changed: the client may then have reused its port for a newer connection to another task.
+/// Whether the packet belongs to this closed flow. Normally it does. Shortly after a change of the task list,
+/// however, the client may have reused its port for a newer connection to another task. The packet's
+/// acknowledgement number then decides.
 #[inline(always)]
 fn belongs_to_flow<A: Family>(scratch: &Scratch<A>, flow: &FlowValue) -> bool {
     !scratch.mesh.unsettled || acknowledges_close(flow, scratch.headers.acknowledged)

@@ -88,8 +88,8 @@ global! {
 }
 
 /// Stores one announcement, but only if its task serves the port and runs on the sending node. This stops a
-/// node from attracting the flows of other services. If this node's task list is out of date, a later
-/// announcement succeeds.
+/// node from attracting the flows of other services. If this node does not know the task yet, the
+/// announcement is ignored, and the route is stored when the sender repeats it.
 #[inline(always)]
 fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     // SAFETY: the value consists of plain numbers.

@@ -156,15 +156,16 @@ fn adopt(key: &FlowKey) -> u32 {
     let value = unsafe { &*pointer };
     let kept = was_established && is_open(value) && FLOWS.insert(key, value, u64::from(BPF_NOEXIST)).is_ok();
     if !kept {
-        // The insert may lose a race or find the table full. The caller's second lookup handles both cases.
+        // The insert fails if another CPU has just inserted the flow, or if the table is full. Both errors
+        // can be ignored, because the caller, `find`, looks the flow up again.
         let table = half_open(key.kind, key.protocol);
         table.insert(key, value, u64::from(BPF_NOEXIST)).unwrap_or(());
     }
     1
 }
 
-/// Returns 1 if no flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, when that is
-/// unknown. This is a separate function, because the caller's stack is full.
+/// Returns 1 if no flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, because the old
+/// flows may use such ports. This is a separate function, because the caller's stack is full.
 #[inline(never)]
 pub fn have_own_ports() -> u32 {
     u32::from(moving() == 0 && OWN_PORTS.get(0).is_some_and(|value| *value != 0))
@@ -205,9 +206,10 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     {
         return false;
     }
-    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this
-    // lookup, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs
-    // no lookup, because the task's kernel responds to a SYN immediately.
+    // Look up a new UDP flow once, to mark it as used. An LRU map prefers to evict entries that were never
+    // looked up (kernel/bpf/bpf_lru_list.c). Without the lookup, a UDP flow that awaits its response would be
+    // evicted before older, completed flows. TCP needs no lookup, because the task's kernel responds to a SYN
+    // immediately.
     scratch.key.protocol == TCP || table.get_ptr(&scratch.key).is_some()
 }
 
@@ -250,7 +252,7 @@ pub fn touch_reverse<A: Family>(scratch: &Scratch<A>, found: Found) {
 /// that the verifier can merge its branches on return.
 #[inline(never)]
 fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
-    // Only outside clients can spoof their address.
+    // Only outside clients can spoof their address, and only routing mesh flows have such clients.
     let is_trusted = scratch.key.kind != FLOW_MESH;
     let finishes =
         scratch.headers.protocol == TCP && from_client(flow, &scratch.headers.segment(), is_trusted);
@@ -268,9 +270,9 @@ fn handle_task_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_
     move_to_table(scratch, flow, is_half_open)
 }
 
-/// Moves a flow to the table for its state. A closed flow moves to an LRU table, so that short connections
-/// cannot fill the established table. If the established table is full, an open flow stays where it is until
-/// user space has evicted others.
+/// Moves a flow to the table that matches its state. A closed flow moves to a half-open (LRU) table, so that
+/// short connections cannot fill the established table. An open flow moves to the established table. If that
+/// table is full, the flow stays where it is until user space has evicted other flows.
 #[inline(never)]
 fn move_to_table<A: Family>(scratch: &Scratch<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
     let key = &scratch.key;
@@ -278,7 +280,7 @@ fn move_to_table<A: Family>(scratch: &Scratch<A>, flow: &FlowValue, is_half_open
         return 0;
     }
     let table = half_open(key.kind, key.protocol);
-    // Here and below: another CPU may have removed the flow already.
+    // Errors of `remove` are ignored here and below, because another CPU may have removed the flow already.
     if is_half_open == 0 {
         if table.insert(key, flow, u64::from(BPF_ANY)).is_ok() {
             FLOWS.remove(key).unwrap_or(());

@@ -52,8 +52,8 @@ macro_rules! global {
 }
 pub(crate) use global;
 
-/// Tells the compiler that later calls may read and write `scratch`, as a global function does through its
-/// own pointer.
+/// Tells the compiler that later calls may read and write `scratch`, even if they do not take it as an
+/// argument. A global function does so, because it looks up its own pointer to `scratch`.
 #[inline(always)]
 pub fn expose<A>(scratch: &mut Scratch<A>) {
     // SAFETY: the instruction changes nothing. An empty `asm!` block would produce line information that the

@@ -69,9 +69,9 @@ pub fn is_secondary(ifindex: u32) -> bool {
 /// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the
 /// interface of the route to the client, or 0 if there is no route.
 ///
-/// `routed` is preferred, because a VPN client may dial the address of another interface. If both interfaces
-/// have a default route, the reply leaves through `owner`, because ISPs drop packets with another ISP's
-/// source address.
+/// `routed` is preferred, because a client that connects through a VPN interface may dial the address of
+/// another interface. But if both interfaces have a default route, the reply leaves through `owner`, because
+/// ISPs drop packets with another ISP's source address.
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
     match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {

@@ -56,7 +56,7 @@ pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinne
 pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
     HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
 /// The client networks that may connect to restricted published ports, as numbered sets. Entries are
-/// allocated on demand. The capacity is twice the managers' limit
+/// allocated on demand. The capacity is twice the number of entries that the managers allow
 /// (`control/orchestrator/src/network/allow_list.rs`), because new sets are written before the old ones are
 /// removed.
 #[map]
@@ -71,8 +71,9 @@ pub static DENIED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(524_288, 0);
 pub static DENY_EXEMPT: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
 pub static WORKLOADS: HashMap<EndpointKey, Workload> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
-/// The capacity is four times the managers' limit (`control/orchestrator/src/network/policy.rs`). A rule has
-/// up to two entries, and new entries are written before the old ones are removed.
+/// The rules of network policy. The capacity is four times the managers' limit on rules
+/// (`control/orchestrator/src/network/policy.rs`): a rule has up to two entries, and new entries are written
+/// before the old ones are removed.
 #[map]
 pub static RULES: HashMap<RuleKey, Ports> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
 #[map]

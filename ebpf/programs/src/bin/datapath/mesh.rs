@@ -111,8 +111,8 @@ fn no_task<A: Family>(scratch: &Scratch<A>) -> Code {
         return refuse(DropReason::UnknownFlow);
     }
     if scratch.return_path == RETURN_MESH && scratch.headers.protocol == TCP && scratch.published.tasks != 0 {
-        // The nodes' task lists can differ briefly. Drop the SYN without a reset, so that the client
-        // retransmits it.
+        // The port has tasks, but none could take the connection here. The nodes' task lists can differ
+        // briefly, so drop the SYN without a reset. The client then retransmits it.
         return drop(DropReason::NoBackend);
     }
     refuse(DropReason::NoBackend)
@@ -126,7 +126,8 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         Action::Miss => (MESH_MISS, scratch.entry),
         _ => (MESH_FORWARD, scratch.mesh.target),
     };
-    // Check the packet before rewriting it, because an error reply may need the original source MAC.
+    // Check that the packet can be sent before rewriting it, because an error reply may need the original
+    // source MAC.
     let remote = mesh_remote_of(scratch, next);
     if remote == 0 {
         return refuse(DropReason::DeadNode);
@@ -191,7 +192,8 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
             return refuse(DropReason::FlowTableFull);
         }
     } else if let Some(found) = flows::find(scratch, FLOW_MESH) {
-        // The entry node may have changed, after a failover or a change of upstream routing.
+        // Update the flow's return path, because a failover or a change of upstream routing may have moved
+        // the client's packets to another entry node.
         if found.value.return_node != scratch.entry
             || found.value.origin != scratch.origin as u8
             || found.value.flags != flags

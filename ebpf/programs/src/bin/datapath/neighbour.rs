@@ -26,8 +26,8 @@ const TYPE_OFFSET: usize = L3 + Address::HEADER;
 const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
 
 /// Handles neighbour discovery from a container whose source MAC is verified. `scratch.network` must be the
-/// interface's network. Duplicate address detection and advertisements are dropped, because addresses cannot
-/// conflict.
+/// interface's network. Duplicate address detection and advertisements are dropped, because address conflicts
+/// cannot occur here.
 #[inline(never)]
 pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
     let kind = scratch.headers.icmp_type;

@@ -88,8 +88,8 @@ fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
     unsafe { PEERS.get(Address::v4(remote.to_be())) }.copied()
 }
 
-/// Returns the VNI in the upper half and the node in the lower half, or 0. This is a separate function to
-/// save stack.
+/// Reads the packet's tunnel key. Returns the VNI in the upper 32 bits and the sending node's index in the
+/// lower 32 bits, or 0 if the sender is unknown. This is a separate function to save stack.
 #[inline(never)]
 fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
     // SAFETY: all zero is a valid key. The helper fills 28 bytes, with the address of the requested family.
@@ -103,7 +103,7 @@ fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
             let remote = Address {
                 words_be: key.__bindgen_anon_1.remote_ipv6,
             };
-            // An IPv4-mapped source would pose as an IPv4 node.
+            // Reject an IPv4-mapped source address, which would match the entry of an IPv4 node in `PEERS`.
             PEERS.get(remote).copied().filter(|_| remote.to_v4().is_none())
         } else {
             None

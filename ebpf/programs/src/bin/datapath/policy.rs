@@ -94,8 +94,7 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if scratch.policy.flags & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(scratch, &destination_be.address())
     {
-        // Every packet needs the mark, not only the SYN, because conntrack also creates a connection for a
-        // forged ACK.
+        // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);
     }
     if scratch.policy.flags & POLICY_EGRESS == 0 {
@@ -109,8 +108,9 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     code
 }
 
-/// Whether the packet is for a published port with an allow list that this container must not bypass. The
-/// entry node cannot decide this, because the packet arrives there with a node's address.
+/// Whether the packet is for a published port whose allow list this container must not bypass. The
+/// container's node must check this. At the entry node, the packet has a node's source address, and nodes are
+/// always allowed.
 #[inline(always)]
 fn is_restricted_port<A: Family>(scratch: &Scratch<A>) -> bool {
     let scope = scratch.policy.flags & (POLICY_CONFINED | POLICY_PROTECTED);
@@ -160,7 +160,8 @@ global! {
 #[inline(always)]
 fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     read_clock(scratch);
-    // Read the generation before the rules, so that a concurrent change causes another evaluation.
+    // Read the policy's generation (a change counter) before the rules. If the rules change in between, the
+    // flow stores the old generation, and its next packet is evaluated again.
     scratch.policy.generation = POLICY_GENERATION.get(0).copied().unwrap_or(0);
     let direction = set_key(scratch);
     scratch.policy.direction = u32::from(direction);
@@ -175,8 +176,8 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
         if is_enforced(decision) {
-            // The changed rules forbid the connection. Do not remove its flow: the flow makes the packets of
-            // both directions reach this check.
+            // The changed rules forbid the connection. Keep its flow anyway: as long as the flow exists, the
+            // packets of both directions reach this check and are rejected.
             return reject(scratch, decision, local);
         }
         report(scratch, decision, local);
@@ -195,9 +196,9 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     UNDECIDED
 }
 
-/// Updates the server's half of a flow from the client's segment. The server is outside the swarm, and its
-/// own segments bypass the data plane. Without this update, a connection that a DNS rule allowed would never
-/// count as established, and would break when the resolved address expires.
+/// Infers the server's state in a flow from a segment that the client sends. The server is outside the swarm,
+/// and the data plane does not see its segments. Without this function, a connection that a DNS rule allowed
+/// would never count as established, and would break when the resolved address expires.
 #[inline(always)]
 fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
     let flags = scratch.headers.tcp_flags;
@@ -283,8 +284,8 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     }
 }
 
-/// Whether an allowed packet starts a new flow, with its sender as the client. A TCP connection that is
-/// already open gets a flow too, if its ports show which end is the client.
+/// Whether to create a flow for an allowed packet, with the packet's sender as the client. A TCP connection
+/// that is already open gets a flow too, if its ports show that the sender is the client.
 #[inline(always)]
 fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;
@@ -298,9 +299,9 @@ fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
                 && is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
         }
         protocol if protocol == A::ICMP => headers.icmp_type == A::ECHO_REQUEST,
-        // A datagram from a server port to a client port may be a reply to a request from before policy
-        // applied to the container (`TRACKED_LATE`). It must not start a flow, because the rules may forbid
-        // that request.
+        // A datagram from a server port to an ephemeral port may be a reply. With `TRACKED_LATE`, the request
+        // may have arrived before policy applied to the container. Such a reply must not create a flow,
+        // because the rules may forbid the request.
         _ => {
             !scratch.policy.client.has(Workload::TRACKED_LATE)
                 || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
@@ -336,9 +337,9 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
         scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
         return is_reply;
     }
-    // The segment may belong to a connection from before policy applied to the container (`TRACKED_LATE`).
-    // Only the container's own node has that flag, so other nodes assume that it is set. Allowing the segment
-    // is safe, because it cannot open a connection.
+    // The segment may belong to a connection that was opened before policy applied to the container (flag
+    // `TRACKED_LATE`). Only the container's own node knows that flag, so other nodes assume that it is set.
+    // Allowing the segment is safe, because it cannot open a connection.
     let may_be_older = if is_egress {
         path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
     } else {
@@ -354,15 +355,16 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     if !is_enforced(policy_rules::evaluate(scratch, 1)) {
         return true;
     }
-    // Restore the workloads for the packet's own direction, because the caller reports that direction.
+    // `evaluate` has swapped the client's and the server's workloads. Swap them back, because the caller
+    // reports the violation for the packet's own direction.
     policy_rules::load_workloads(scratch, 0);
     false
 }
 
 #[inline(always)]
 fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> Code {
-    // The workload of an unknown endpoint will arrive soon. Drop the packet silently, so that the client
-    // retransmits instead of failing.
+    // If an endpoint has no entry in `WORKLOADS` yet, the entry will arrive soon. In that case, drop the
+    // packet silently, so that the client retransmits instead of failing.
     let is_refused = local & SENDER != 0 && decision != DropReason::UnknownWorkload as u32;
     if is_refused {
         count(scratch, decision);

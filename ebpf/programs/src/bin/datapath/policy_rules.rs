@@ -135,7 +135,8 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
     }
     let mut decision = ALLOW;
     if server.has(Workload::INGRESS_RULES) {
-        // An ingress rule also admits a client from another stack on an isolated network.
+        // A matching ingress rule overrides the network's isolation: it admits even a client from another
+        // stack.
         let subject = server.service;
         if allows(scratch, subject, scratch.policy.client.service, port)
             || allows(scratch, subject, scratch.policy.client.stack, port)

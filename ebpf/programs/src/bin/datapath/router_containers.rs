@@ -129,7 +129,8 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
 /// Applies network policy. The clients behind a router have the router's identity.
 #[inline(always)]
 fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, local: u32) -> Code {
-    // Only IPv4 is routed. The early return keeps the unused IPv6 variant within the stack limit.
+    // Router containers forward only IPv4. The IPv6 instance of this generic function is compiled but never
+    // used, and the early return keeps it within the stack limit.
     if A::KEY_BIT != 0 {
         return drop(DropReason::UnsupportedProtocol);
     }

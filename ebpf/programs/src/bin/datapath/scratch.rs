@@ -75,8 +75,8 @@ pub struct Scratch<A> {
     pub mesh: State,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
-    /// The client port of the flow at the task that was last checked, in network order. If that task does not
-    /// have the flow, this is a free port for it, or [`NO_PORT`].
+    /// The client port that the flow has at the task that was last checked, in network order. If that task
+    /// does not have the flow, this is a client port that a new flow can use there, or [`NO_PORT`].
     pub port: u32,
     /// The index of the selected task, and the value of `port` for that task.
     pub task: u32,

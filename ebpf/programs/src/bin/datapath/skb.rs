@@ -163,7 +163,8 @@ impl Skb {
     #[inline(always)]
     pub fn pop_tunnel_headers(&mut self, bytes: usize) -> Result<(), AccessError> {
         let difference = -(bytes as i32);
-        // Without the flag, the kernel would add the removed bytes to a GSO packet's segment size.
+        // Without `BPF_F_ADJ_ROOM_FIXED_GSO`, the kernel would add the removed bytes to a GSO packet's
+        // segment size.
         let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
         check(unsafe { bpf_skb_adjust_room(self.0, difference, BPF_ADJ_ROOM_MAC, flags) })
     }

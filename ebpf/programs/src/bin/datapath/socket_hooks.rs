@@ -254,8 +254,8 @@ program!(
     socket_connect6, connect6, dial, V6
 );
 program!(
-    /// The kernel also runs this hook for IPv4-mapped addresses. There is no `sendmsg6` program, because only
-    /// connect(2) can redirect ::1 to IPv4.
+    /// Handles `sendmsg` to IPv4 addresses, including IPv4-mapped ones. There is no `sendmsg6` program,
+    /// because only connect(2) can redirect ::1 to IPv4.
     socket_sendmsg4, sendmsg4, dial, V4
 );
 program!(socket_recvmsg4, recvmsg4, restore_peer, V4);

@@ -159,7 +159,8 @@ pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
     let mut params: FibLookup = unsafe { core::mem::zeroed() };
     params.family = A::NUMBER;
     params.ifindex = skb.ifindex();
-    // Without a length, the lookup fails for a packet that exceeds the interface's MTU.
+    // Pass a small length. Without one, the kernel checks the real packet's length, and the lookup fails if
+    // that exceeds the interface's MTU.
     params.__bindgen_anon_1.tot_len = A::HEADER as u16;
     A::set_route(&mut params, source_be, destination_be);
     let size = size_of::<FibLookup>() as i32;

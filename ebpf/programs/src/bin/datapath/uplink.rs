@@ -62,7 +62,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if ingress == 0 && is_probe(scratch) && capture_foreign(skb) == PASS {
         return PASS;
     }
-    // The stack would drop these packets, too.
+    // Drop invalid packets, as the node's stack would.
     if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
@@ -72,8 +72,9 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
     scratch.dedicated = own.flags & OWN_DEDICATED;
     scratch.return_path = RETURN_PLAIN;
-    // The key in `FRAGMENTS` uses the network 0 for packets from outside. The real network follows from the
-    // destination port, which only the first fragment has.
+    // The ports of a later fragment must be looked up in `FRAGMENTS`. For packets from outside, that map's
+    // key has the network 0. The real network cannot be used, because it follows from the destination port,
+    // which only the first fragment has.
     scratch.network = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::find_port(scratch);
@@ -105,7 +106,8 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if form == FORM_FIRST_FRAGMENT {
         let network = scratch.network;
         scratch.network = 0;
-        // If the insert fails, later fragments go to the stack, which drops them.
+        // Save the ports for the later fragments. If that fails, those fragments go to the stack, which drops
+        // them.
         flows::fragment_ports(scratch);
         scratch.network = network;
     }
@@ -152,9 +154,9 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some_and(|own| own.flags & OWN_INGRESS == 0)
 }
 
-/// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The active node
-/// passes other packets to its stack. Other nodes may receive such packets during a failover. They refuse
-/// them, because their stack would forward them.
+/// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The floating IP's
+/// active node passes all other packets to its stack. Other nodes may receive such packets during a failover,
+/// and refuse them, because their own stack would forward the packets.
 #[inline(never)]
 fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;

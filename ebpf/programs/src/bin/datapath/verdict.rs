@@ -16,8 +16,8 @@ pub const PASS: Code = 0;
 pub const REDIRECTED: Code = 1;
 /// No verdict yet: processing continues.
 pub const UNDECIDED: Code = 2;
-/// Send the packet to the node in `skb->cb`. This is deferred to the end of the program, where enough stack
-/// is free.
+/// Send the packet through VXLAN to the node whose address is in `skb->cb`. Sending is deferred to the end of
+/// the program, where enough stack is free.
 pub const TO_TUNNEL: Code = 3;
 const DROP: Code = 0x100;
 const REPLIED: Code = 0x200;

@@ -64,7 +64,8 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
     );
     let opens = scratch.headers.opens();
     match flows::find(scratch, FLOW_VIP) {
-        // Treat the flow as unknown if `reverse` has cleared its task.
+        // Treat the flow as unknown if it has no task. The function `reverse` clears the task to disable a
+        // flow.
         Some(found)
             if !found.value.task.is_none()
                 && !(opens && (is_closed(found.value) || !is_serving(scratch, A::of(&found.value.task)))) =>
@@ -177,8 +178,8 @@ fn endpoint<A: Family>(scratch: &Scratch<A>, address_be: A) -> Option<&'static E
     unsafe { ENDPOINTS.get(endpoint_key(scratch.network, address_be)) }
 }
 
-/// Whether the task accepts new flows. For UDP, this is also true if the agent on the task's node is down,
-/// because the datagram may belong to an existing flow.
+/// Whether the task accepts new flows. If the agent on the task's node is down, the answer is no for TCP. For
+/// UDP, that outage is ignored, because the datagram may belong to an existing flow.
 #[inline(always)]
 fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     let Some(endpoint) = endpoint(scratch, task_be) else {

@@ -16,8 +16,8 @@ use crate::core::probe_spec::Lease;
 
 /// The interval at which a release message is repeated. It is sent three times in all.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
-/// The max number of owners in a configuration that nodes pass to each other. A larger configuration comes
-/// only from the managers.
+/// The max number of owners (nodes that may hold the address) in a configuration that nodes pass to each
+/// other. Nodes get a configuration with more owners only from the managers.
 const MAX_GOSSIPED_OWNERS: usize = 128;
 
 /// This node's state for one floating IP.
@@ -60,7 +60,8 @@ impl Address {
             self.observer.appoint(now);
         }
         self.lease = lease.clone();
-        // The ranking may have changed, so earlier failures no longer count.
+        // The owners' ranking may have changed, so forget which nodes recently refused or released the
+        // address.
         self.owner.clear_backoffs();
         self.owner.next = now;
     }
@@ -214,7 +215,7 @@ impl Address {
             let term = known_term.max(self.owner.seen_term).saturating_add(1);
             self.holder_state
                 .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
-            // Announce the new holder at once.
+            // Send the next claim at once. It announces that this node is the new holder.
             self.owner.next = now;
             self.releasing = None;
             self.owner.end_candidacy();

@@ -47,7 +47,7 @@ pub struct Owner {
     until: Option<Duration>,
     /// The earliest time of the next claim.
     pub next: Duration,
-    /// When the address becomes free for this node: the time by which the grants to the holder, or to a
+    /// The time at which this node considers the address free. By then, the grants to the holder, or to a
     /// higher-ranked candidate, will have expired.
     pub free_at: Duration,
     pub outgoing: Option<OutgoingTransfer>,
@@ -59,8 +59,8 @@ pub struct Owner {
     pub is_announced: bool,
     /// For each node, the time until which it is not offered the address.
     backoffs: BTreeMap<u32, Duration>,
-    /// Whether this node's vote suffices: the only other observer is silent, and this node is still
-    /// connected.
+    /// Whether this node may hold the address with only its own vote: the only other observer is silent, and
+    /// this node is still connected to the network.
     pub alone: bool,
     /// The highest term that an observer has reported.
     pub seen_term: u64,

@@ -27,8 +27,8 @@ struct Grant {
     /// The holder that transferred this grant. That holder may take the grant back until the receiving node
     /// claims it.
     reserved_by: Option<u32>,
-    /// The previous holder, whose lease may still be valid. If the new node releases the grant early, the
-    /// grant returns to the previous holder.
+    /// The node that held the address before it transferred this grant. Its lease may still be valid, so it
+    /// gets the grant back if the receiving node releases the grant early.
     predecessor: Option<Predecessor>,
 }
 

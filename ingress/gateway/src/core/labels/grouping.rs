@@ -60,7 +60,8 @@ impl Groups {
 pub fn group_labels(labels: &Labels) -> GroupedLabels {
     let mut grouped = GroupedLabels::default();
     let mut groups = Groups::default();
-    // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
+    // If an option is set with both prefixes, the `skep.` label wins: it sorts before the `traefik.` label,
+    // and is read first.
     for (label, value) in labels {
         let key = label.to_lowercase();
         if !key.starts_with("traefik.") && !key.starts_with("skep.http.") {

@@ -126,7 +126,8 @@ fn router(
         _ => None,
     };
     let priority = explicit.unwrap_or(text.len() as i64);
-    // An unknown label may be a misspelled `rule` or `priority`.
+    // An unknown label may be a misspelled `rule` or `priority`, so the router's intended priority is then
+    // unclear.
     let unclear = group.refused.as_ref().or(parsed_priority.as_ref().err());
     let estimate = rule.as_ref().err().or(unclear).map(|error| Estimate {
         rule: Rule::approximate(options.non_empty("rule").unwrap_or_default(), syntax),

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use super::value_parser::Fields;
 use crate::core::label_problem::{Problem, Severity};
 
-/// Returns a warning with the `ports:` line, if the service has `traefik.tcp.*` or `traefik.udp.*` labels.
-/// The labels do not contain the port of Traefik's entry point, so the line publishes the task's port.
+/// Returns a warning that suggests a `ports:` line for the stack file, if the service has `traefik.tcp.*` or
+/// `traefik.udp.*` labels. The labels do not contain the port of Traefik's entry point, so the line uses the
+/// task's port as the published port too.
 pub fn suggest(fields: &Fields) -> Option<Problem> {
     let of = |prefix: &'static str| fields.iter().filter(move |(key, _)| key.starts_with(prefix));
     let (first_key, _) = of("tcp.").chain(of("udp.")).next()?;

@@ -42,8 +42,8 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// Resolves the other services that the middleware's labels name. Returns `None` if they name none. The
-    /// error is a message for users.
+    /// Resolves the names of other services in the middleware's labels. Returns `None` if the labels name no
+    /// service. The error is a message for users.
     fn bind(&self, _scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         None
     }

@@ -96,8 +96,8 @@ impl RateLimit {
         }
         if buckets.len() >= MAX_SOURCES / SHARDS {
             buckets.retain(|_, bucket| self.tokens_at(bucket, now) < self.burst);
-            // An attacker may be using many addresses. Evict in bulk, so that not every request has to scan
-            // the map.
+            // The map is still more than half full, perhaps because an attacker uses many addresses. Evict
+            // many buckets at once, so that not every request has to scan the map.
             if buckets.len() > MAX_SOURCES / SHARDS / 2 {
                 // Evict the half of the buckets with the most tokens. Their sources have been idle longest or
                 // sent least. The remaining sources stay rate-limited.

@@ -64,8 +64,8 @@ pub enum Kind {
 
 impl Registry {
     /// Builds the registry. Unchanged middlewares are reused from the previous registry, with their counters
-    /// and caches. The callback `target` looks up a load balancer's name on behalf of a service, and returns
-    /// its key.
+    /// and caches. The callback `target` takes a load balancer's name and the service that refers to it, and
+    /// returns the load balancer's lookup key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,

@@ -46,7 +46,8 @@ static CODE: Code = {
 /// Decodes a Huffman-coded string. Returns `None` if the input is invalid.
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len() * 2);
-    // `first` is the lowest word with `length` bits, and `index` is its position in `CODE.bytes`.
+    // `word` holds the `length` bits read so far of the current code word. `first` is the lowest code word of
+    // that length, and `index` is the position of its symbol in `CODE.bytes`.
     let mut word = 0;
     let mut length = 0;
     let mut first = 0;

@@ -119,7 +119,7 @@ fn next_part(text: &str) -> Option<(&str, &str, &str)> {
     let starts = text.match_indices('{').map(|(at, _)| at);
     let begins_name =
         |at: &usize| text[at + 1..].starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
-    // These braces belong to an escape of a regular expression, such as `\p{Latin}`.
+    // Skip a brace that belongs to an escape of a regular expression, such as `\p{Latin}`.
     let is_escape = |at: &usize| {
         [r"\p", r"\P", r"\x"]
             .iter()

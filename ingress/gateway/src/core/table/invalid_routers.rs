@@ -43,8 +43,8 @@ impl InvalidRoutes {
 
 fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &MatchInput<'_>) -> bool {
     invalid.spec.estimate.as_ref().is_some_and(|estimate| {
-        // Services without a stack are unrelated to each other. Their invalid router therefore overrides
-        // another service's route only if its rule names specific hosts.
+        // Services without a stack are unrelated to each other. An invalid router of such a service therefore
+        // overrides another service's route only if the invalid router's rule names specific hosts.
         let is_related = !origin.stack.is_empty()
             || estimate.rule.hosts().is_some()
             || invalid.origins.iter().any(|own| own.service == origin.service);

@@ -64,7 +64,7 @@ impl<'a> Linker<'a> {
             Some(estimate) if guards => Err(estimate.error.clone()),
             _ => middlewares,
         };
-        // A redirect needs no service.
+        // A router with a redirect middleware works even if its service is missing or invalid.
         let redirects = middlewares
             .as_ref()
             .is_ok_and(|all| all.iter().any(|middleware| middleware.redirects()));

@@ -78,7 +78,8 @@ impl<'a> Targets<'a> {
         let names = names.into_iter().map(|(name, stacks)| {
             let is_shared = stacks.len() > 1;
             let groups = stacks.into_iter().map(|(stack, definitions)| {
-                // Names in labels never contain a dot, so the key is unambiguous.
+                // Names in labels never contain a dot, so `NAME.STACK` cannot collide with another target's
+                // name.
                 let key = if is_shared {
                     format!("{name}.{stack}")
                 } else {

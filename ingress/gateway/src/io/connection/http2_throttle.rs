@@ -40,8 +40,8 @@ impl Burst {
             stats.requests * REQUEST_COST + stats.bytes * HEADER_BYTE_COST + stats.frames * FRAME_COST;
     }
 
-    /// Ends the burst. Call this when nothing is left to read. The requests read so far will reserve their
-    /// memory before the connection is polled again.
+    /// Resets the size of the current burst of frames. Call this when nothing is left to read. The requests
+    /// read so far will reserve their memory before the connection is polled again.
     pub fn end(&mut self) {
         self.bytes = 0;
     }

@@ -77,7 +77,7 @@ impl AsyncWrite for Connection {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let size = slices.iter().map(|slice| slice.len()).sum::<usize>();
-        // HTTP/2 coalesces its frames itself.
+        // Do not buffer small writes for HTTP/2, because the HTTP/2 library already coalesces its frames.
         let is_small = size <= MAX_BUFFERED_WRITE && !self.is_http2;
         if !is_small || self.write_buffer.len() + size > WRITE_BUFFER_SIZE {
             ready!(self.poll_write_buffer(context))?;

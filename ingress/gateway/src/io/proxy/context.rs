@@ -115,7 +115,7 @@ impl ProxyContext {
         if let Some(upload) = &self.upload {
             upload.end();
         }
-        // Only HTTP/2 requests have a permit. They do not change the phase of their connection.
+        // Only HTTP/1 requests change the phase of their connection. They are the requests without a permit.
         if let Some(connection) = &self.connection
             && self.permit.is_none()
         {

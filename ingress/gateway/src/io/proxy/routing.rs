@@ -49,7 +49,7 @@ impl Gateway {
         } else {
             request_validation::content_length(&downstream.req_header().headers)
         };
-        // Take the extensions out, because pingora would clone them with the head.
+        // Take the extensions out of the request head, because pingora would clone them along with the head.
         let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
         let tracker = extensions.remove::<Arc<BodyTracker>>();
         ctx.tracker
@@ -139,11 +139,11 @@ impl Gateway {
             RouteDecision::RedirectToHttps(uri) => {
                 let is_get_or_head = matches!(*request.method, Method::GET | Method::HEAD);
                 let mut reply = plain(match is_get_or_head {
-                    // A port other than 443 is only used for testing, so browsers must not cache the
-                    // redirect.
+                    // An HTTPS port other than 443 is only used for testing, so send a temporary redirect,
+                    // which browsers do not cache.
                     _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
                     true => StatusCode::MOVED_PERMANENTLY,
-                    // After 308, a client repeats the method and the body.
+                    // Unlike 301, 308 makes the client repeat the request with the same method and body.
                     false => StatusCode::PERMANENT_REDIRECT,
                 });
                 let location = HeaderValue::from_str(&uri.to_string());
@@ -209,8 +209,8 @@ impl Gateway {
             let reply = plain(StatusCode::TOO_MANY_REQUESTS);
             return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
         };
-        // Check again after the wait. A browser sends many requests with the same password, and an earlier
-        // one may have verified it by now.
+        // After the wait in the queue, test again whether the slow password check is needed. A browser sends
+        // many requests with the same password, and an earlier request may have verified it by now.
         if !router.chain.is_slow(&incoming) {
             return run.next(&incoming, self.started_at.elapsed());
         }

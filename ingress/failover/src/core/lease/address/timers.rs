@@ -27,8 +27,8 @@ impl Address {
             self.campaign(context);
             self.deliver_to_self(context);
         }
-        // This node also votes on its own claim, and that vote may just have completed the majority. If so,
-        // announce the result at once.
+        // Check again, because this node's vote on its own claim may just have completed the majority. A new
+        // holder announces itself at once.
         if self.owner.until().is_some() {
             self.hold(context);
         }
@@ -142,8 +142,8 @@ impl Address {
             self.owner
                 .decision(&self.lease, self.me, must_leave, context.detector, now)
         } else {
-            // This node has just become the holder. Keep the address for at least one more claim, because the
-            // previous holder waits for that claim to learn of the new holder.
+            // This node has just become the holder. Send one claim as the holder before any transfer or
+            // release, because the previous holder waits for that claim to learn who holds the address now.
             self.owner.is_announced = true;
             Decision::Keep
         };
@@ -162,7 +162,8 @@ impl Address {
                 self.changed = true;
             }
             Decision::Keep | Decision::Transfer(_) => {
-                // Align the renewals, so that the claims for several addresses share one datagram.
+                // Renew at multiples of `RENEW_INTERVAL`, so that the claims for several addresses share one
+                // datagram.
                 let elapsed = now.as_nanos() % RENEW_INTERVAL.as_nanos();
                 let left = RENEW_INTERVAL - Duration::from_nanos(u64::try_from(elapsed).unwrap_or(0));
                 self.owner.next = now + left.max(RETRY_INTERVAL);
