@@ -17,7 +17,7 @@ pub(crate) mod protobuf;
 pub(crate) mod prune_protection;
 pub(crate) mod service_groups;
 pub(crate) mod service_requirements;
-pub(crate) mod serving_swarm;
+pub(crate) mod service_routing;
 pub(crate) mod swarmkit;
 pub(crate) mod swarmkit_store;
 pub(crate) mod translate;

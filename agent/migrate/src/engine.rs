@@ -21,7 +21,7 @@ mod single_host;
 mod single_host_undo;
 mod status_report;
 mod swarm_dir_backup;
-mod swarm_reader;
+mod swarm_dir_reader;
 mod undo_writer;
 mod verify;
 
@@ -36,7 +36,7 @@ use skep_model::recovery_requests::AddressOptions;
 use self::docker_daemon::{docker_swarm_dir, is_in_docker_swarm};
 use self::multi_host::{MigrationRecord, SshOptions};
 use self::options::{ConsentOptions, SourceOptions, UndoOptions};
-use self::swarm_reader::SwarmReader;
+use self::swarm_dir_reader::SwarmReader;
 use crate::core::plan_output;
 use crate::core::translate::node_named;
 

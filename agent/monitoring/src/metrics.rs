@@ -25,7 +25,7 @@ use tokio::sync::Mutex;
 mod collect;
 pub(crate) mod core;
 mod endpoints;
-mod io;
+mod kernel_stats;
 mod server;
 #[cfg(test)]
 mod tests;

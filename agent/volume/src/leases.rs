@@ -5,13 +5,13 @@
 //! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and
 //!   freezes the tasks when a lease expires. The watchdog is a separate process, so it also works while the
 //!   agent is down. `watchdog_files.rs` defines the two files that the agent and the watchdog share.
-//!   `supervisor.rs` configures and restarts the watchdog.
+//!   `watchdog_supervisor.rs` configures and restarts the watchdog.
 //! - For the volumes of other nodes, the agent is a witness (`witness_server.rs`).
 
 mod core;
-mod supervisor;
 pub mod watchdog;
 mod watchdog_files;
+mod watchdog_supervisor;
 mod witness_server;
 
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ pub async fn run(context: NodeContext) {
         child: Mutex::default(),
     };
     tokio::join!(
-        supervisor::run(&host, context.desired.clone()),
+        watchdog_supervisor::run(&host, context.desired.clone()),
         witness_server::run(&context)
     );
 }
@@ -50,7 +50,7 @@ struct Node<'a> {
 }
 
 #[async_trait]
-impl supervisor::Host for Node<'_> {
+impl watchdog_supervisor::Host for Node<'_> {
     fn load(&self) -> Result<WatchdogConfig, VolumeError> {
         Ok(in_place(|| self.files.config())?)
     }

@@ -96,8 +96,8 @@ pub struct ApiError {
 pub struct Addresses {
     pub v4: String,
     pub v6: String,
-    /// The container's label `skep.network.sources`: additional source addresses that it may use. Only set
-    /// when addresses are requested.
+    /// The container's label `skep.network.sources`: additional source addresses that it may use. Always
+    /// `None` in a granted attachment.
     pub sources: Option<String>,
 }
 

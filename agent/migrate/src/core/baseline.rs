@@ -13,7 +13,7 @@ use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
 
 use super::inventory::{Inventory, TaskContainer};
 use super::service_requirements::{has_host_data, has_variable_source, is_global};
-use super::serving_swarm::not_running_in_docker;
+use super::service_routing::not_running_in_docker;
 use super::swarmkit::{OldService, OldSwarm, OldTask};
 
 /// The inventory of each host, by node id.

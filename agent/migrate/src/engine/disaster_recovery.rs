@@ -20,7 +20,7 @@ use super::engine_api::EngineApi;
 use super::multi_host::MigrationRecord;
 use super::options::{ConsentOptions, SourceOptions};
 use super::status_report::{self, Counts};
-use super::swarm_reader::SwarmReader;
+use super::swarm_dir_reader::SwarmReader;
 use super::{inventory, prune_holds, swarm_dir_backup};
 use crate::core::plan_output;
 use crate::core::translate::node_named;

@@ -46,7 +46,7 @@ use super::engine_api::EngineApi;
 use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::retry::retry;
 use super::status_report::{self, Counts};
-use super::swarm_reader::SwarmReader;
+use super::swarm_dir_reader::SwarmReader;
 use super::{inventory, verify};
 use crate::core::import::{ImportError, name_collisions};
 use crate::core::multi_host_steps::Step;

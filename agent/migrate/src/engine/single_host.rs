@@ -27,7 +27,7 @@ use super::encrypted_state::SealedState;
 use super::options::ConsentOptions;
 use super::retry::retry;
 use super::status_report::{self, Counts};
-use super::swarm_reader::SwarmReader;
+use super::swarm_dir_reader::SwarmReader;
 use super::verify::{self, BaselineFile};
 use super::{downtime_probe, drain, inventory, prune_holds, swarm_dir_backup};
 use crate::core::plan_output;

@@ -21,7 +21,7 @@ use super::docker_daemon::{
 use super::encrypted_state::SealedState;
 use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::single_host::{UNDO_INCOMPLETE, resume_docker_swarm};
-use super::swarm_reader::SwarmReader;
+use super::swarm_dir_reader::SwarmReader;
 use super::verify::BaselineFile;
 use super::{drain, prune_holds, undo_writer};
 use crate::core::swarmkit::OldSwarm;

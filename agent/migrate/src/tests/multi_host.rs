@@ -12,7 +12,7 @@ use super::planners::{apply, settle};
 use super::*;
 use crate::core::import::{ImportError, ImportScope, import, without_services};
 use crate::core::multi_host_steps::{MigrationState, Step};
-use crate::core::serving_swarm::{ServiceNodes, Side, forwarding_table, not_running_after_undo};
+use crate::core::service_routing::{ServiceNodes, Side, forwarding_table, not_running_after_undo};
 use crate::core::swarmkit::{OldService, OldTask};
 
 fn ids<'a, Id: From<&'a str> + Ord>(text: &'a str) -> BTreeSet<Id> {

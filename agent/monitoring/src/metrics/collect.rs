@@ -22,7 +22,7 @@ use super::core::node::{self, Validity};
 use super::core::node_exporter::HostStats;
 use super::core::service_usage::Usage;
 use super::core::swarm::{self, TaskFailures};
-use super::io;
+use super::kernel_stats;
 use crate::data_sources::{HostContext, NodeContext};
 use crate::health;
 use crate::stats::io::{MemoryUse, interfaces, memory};
@@ -53,7 +53,7 @@ pub struct Counters {
 pub async fn node(source: &Collector) -> node::NodeMetrics {
     let context = &source.context;
     let usage = measure(&source.host_context, Some(context)).await;
-    let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
+    let (process, interfaces) = blocking(|| (kernel_stats::process(), interfaces())).await;
     let mut facts = node::NodeMetrics {
         usage,
         process,
@@ -133,11 +133,11 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let pids = task_pids(context);
     let now = source.host_context.clock.now_s();
     let (mut host, processes) = blocking(move || {
-        let host = io::host(now);
+        let host = kernel_stats::host(now);
         let mounts = mounts();
         let processes = pids.into_iter().filter_map(|(task, pid)| {
             let memory = memory(&mounts, pid).unwrap_or_default();
-            Some((task, (io::start_time(&host, pid)?, memory)))
+            Some((task, (kernel_stats::start_time(&host, pid)?, memory)))
         });
         let processes: BTreeMap<String, (i64, MemoryUse)> = processes.collect();
         (host, processes)

@@ -97,7 +97,7 @@ impl From<ReplicationBody> for Body {
 /// Returns the swarm's repository, if it has one.
 pub struct GetRepository;
 
-/// Checks what a location holds.
+/// Checks whether a backup repository exists at the given location, and whether it is this swarm's.
 #[derive(Serialize, Deserialize)]
 pub struct Probe(pub RepositoryConfig);
 

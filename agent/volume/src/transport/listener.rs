@@ -54,8 +54,8 @@ impl Listener {
         }
     }
 
-    /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port
-    /// is 0 if the node cannot listen.
+    /// Accepts the source's connections for the move or replication `id`. Returns the listening port (0 if
+    /// the node cannot listen) and a channel of connections. Dropping the channel stops accepting them.
     pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<AcceptedConnection>) {
         let (sender, connections) = mpsc::channel(1);
         self.waiters.lock().insert(id, sender.clone());

@@ -1,4 +1,5 @@
-//! Health rules for volume data: tasks wait for an operator's choice, or a backup was restored automatically.
+//! Health rules for volume data. They report tasks that wait for an operator to choose which data to use, and
+//! backups that were restored automatically.
 
 use std::collections::BTreeMap;
 

@@ -24,8 +24,8 @@ struct VolumeUser {
     volumes: BTreeSet<String>,
 }
 
-/// The tasks whose data is on one node. These are the live tasks on the node, and the newest task of each
-/// slot that is waiting or has finished.
+/// The tasks whose data is on one node: the node's live and preassigned tasks, and each slot's newest task if
+/// that task is not live but has its data there.
 pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
     node_id: &'a NodeId,

@@ -3,14 +3,14 @@
 //!
 //! | label | on | meaning |
 //! |---|---|---|
-//! | `skep.gateway.certificate` | secret | a certificate with its key; the value is its title |
-//! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value is its names |
+//! | `skep.gateway.certificate` | secret | a certificate with its key; the value names the certificate |
+//! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value lists the certificate's host names |
 //! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
 //! | `skep.gateway.challenge` | config | the response to an ACME challenge; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
 //! | `skep.gateway.dns-challenge` | secret | a DNS provider, which the user has set; the value is the domain |
 //! | `skep.gateway.dns-record` | config | the value is the TXT record of a DNS challenge |
-//! | `skep.gateway.acme` | all but the last two | Skep created the object and will remove it; the value is the server, or `imported` |
+//! | `skep.gateway.acme` | a certificate, order, challenge response or account | Skep created the object and will remove it; the value is the server, or `imported` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -31,7 +31,7 @@ pub struct BodyTracker {
     unsent: AtomicUsize,
     /// Whether the last chunk had at least [`BULK_CHUNK_SIZE`] bytes.
     is_bulk: AtomicBool,
-    /// The number of bytes to reserve while a body is stuck.
+    /// The memory to reserve, in bytes, while the client or the task is not reading a body.
     backlog: AtomicU64,
     /// This waker is woken when all chunks have been sent.
     waker: AtomicWaker,

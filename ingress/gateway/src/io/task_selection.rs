@@ -121,8 +121,8 @@ impl Tasks {
                 .then(|| task.open_requests.load(Ordering::Relaxed))
         };
         let chosen = load_balancing::choose(target.backends.len(), rand::random(), load)?;
-        // If no task was eligible, `choose` may have picked a task that is gone or already tried. So take the
-        // first usable task from that position on.
+        // If every task is gone, already tried or cooling down, the load balancer picks one anyway. Starting
+        // at its pick, take the first task that still exists and was not tried, even if it is cooling down.
         let candidates = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
         let mut candidates = candidates.filter_map(|backend| Some((task_of(backend)?, backend)));
         let (task, backend) = candidates.find(|(task, _)| !is_tried(task))?;

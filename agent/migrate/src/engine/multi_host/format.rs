@@ -15,7 +15,7 @@ use crate::core::multi_host_steps::{MigrationState, Step};
 use crate::core::plan_output;
 use crate::core::service_groups::{Group, groups};
 use crate::core::service_requirements::in_both_swarms;
-use crate::core::serving_swarm::not_running;
+use crate::core::service_routing::not_running;
 use crate::engine::docker_daemon::saved_swarm_dir;
 use crate::engine::swarm_dir_backup::backup_path;
 

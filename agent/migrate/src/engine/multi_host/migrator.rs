@@ -26,13 +26,13 @@ use super::protocol::{HostRequest, HostStatus, Method, Swarm};
 use crate::core::firewall::{self, HostRules};
 use crate::core::inventory::{Inventory, is_anonymous};
 use crate::core::multi_host_steps::MigrationState;
-use crate::core::serving_swarm::{self, Side};
+use crate::core::service_routing::{self, Side};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{Translation, node_named};
 use crate::engine::docker_daemon::{is_in_docker_swarm, saved_swarm_dir};
 use crate::engine::prune_holds::service_images;
 use crate::engine::retry::retry;
-use crate::engine::swarm_reader::SwarmReader;
+use crate::engine::swarm_dir_reader::SwarmReader;
 
 /// How long a swarm may take for an election, a join or a change of roles.
 pub const SWARM_TIMEOUT: Duration = Duration::from_secs(120);
@@ -240,7 +240,7 @@ impl Migrator {
         // again.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
-        for (id, placements) in serving_swarm::service_nodes_in_docker(&old) {
+        for (id, placements) in service_routing::service_nodes_in_docker(&old) {
             self.record
                 .service_nodes
                 .entry(id)
@@ -310,16 +310,16 @@ impl Migrator {
         let docker = Side {
             state: &observed.docker.backup.state,
             hosts: &observed.hosts_in(Swarm::Docker) - &self.record.switching(),
-            service_nodes: serving_swarm::service_nodes_in_docker(&observed.old),
+            service_nodes: service_routing::service_nodes_in_docker(&observed.old),
         };
         let skep = Side {
             state: &observed.skep,
             hosts: &observed.hosts_in(Swarm::Skep) - &self.record.switching(),
-            service_nodes: serving_swarm::service_nodes_in_skep(&observed.skep),
+            service_nodes: service_routing::service_nodes_in_skep(&observed.skep),
         };
         let table = ForwardingTable {
             steered_from: self.record.local_host()?.name.clone(),
-            ..serving_swarm::forwarding_table(&addresses, &docker, &skep, &self.record.service_nodes)
+            ..service_routing::forwarding_table(&addresses, &docker, &skep, &self.record.service_nodes)
         };
         if self.table.as_ref() == Some(&table) {
             return Ok(());

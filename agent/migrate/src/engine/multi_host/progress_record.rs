@@ -13,9 +13,9 @@ use skep_common::disk;
 use skep_model::{NodeId, NodeSpec, Role, ServiceId};
 
 use crate::core::baseline::Baseline;
-use crate::core::serving_swarm::ServiceNodes;
+use crate::core::service_routing::ServiceNodes;
 use crate::engine::status_report::Counts;
-use crate::engine::swarm_reader::TranslationInputs;
+use crate::engine::swarm_dir_reader::TranslationInputs;
 
 #[derive(Serialize, Deserialize)]
 pub struct MigrationRecord {

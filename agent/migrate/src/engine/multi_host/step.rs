@@ -25,7 +25,7 @@ use crate::core::import::{
     ImportScope, copy_services, import, missing_services, name_collisions, without_services,
 };
 use crate::core::service_requirements::in_both_swarms;
-use crate::core::serving_swarm::not_running;
+use crate::core::service_routing::not_running;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
 use crate::engine::encrypted_state::SealedState;

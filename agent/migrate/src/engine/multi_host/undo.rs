@@ -21,7 +21,7 @@ use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
 use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, Method, Swarm};
 use crate::core::import::{copy_services, missing_services};
-use crate::core::serving_swarm::not_running_after_undo;
+use crate::core::service_routing::not_running_after_undo;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
 use crate::core::undo::{Difference, Scope, compare};

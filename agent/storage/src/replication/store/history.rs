@@ -145,8 +145,8 @@ impl<'a> History<'a> {
                 false => times.changed_at,
             };
         }
-        // Write the file `head` first, so that it never refers to a state whose files are gone. If the disk
-        // is completely full, the undo journal must be removed first to make space.
+        // Write `head` before removing the state's files, so that it never refers to files that are gone. If
+        // the disk is full, remove the state's undo journal to make space, and write `head` again.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
             Err(Error::DiskFull { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,
