@@ -273,7 +273,7 @@ mod tests {
             .map(words)
             .collect();
         assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
-        assert!(floating_ips(&[]).starts_with("no floating IP"));
+        assert!(floating_ip_statuses(&[]).starts_with("no floating IP"));
     }
 
     #[test]

@@ -108,7 +108,7 @@ fn a_secret_with_new_data_is_replaced_while_its_users_are_stopped() {
 }
 
 #[test]
-fn a_scope_leaves_other_stacks_alone() {
+fn a_scope_leaves_other_services_alone() {
     let (mut skep, mut old) = both("one");
     remove_from_docker(&mut old, "blog_app");
     skep.services.retain(|_, service| service.spec.name != "shop_web");
