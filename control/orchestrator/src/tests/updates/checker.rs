@@ -83,6 +83,9 @@ impl UpdateChecker {
         self.note(state, now);
         let (served, serves) = (served(&before), served(state));
         for home in served.difference(&serves) {
+            if is_served_from_drained_node(state, home) {
+                continue;
+            }
             self.emptied.insert(home.clone(), known);
             self.check_emptied(state, home, now);
         }
@@ -301,6 +304,23 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
         .nodes
         .get(node)
         .is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() == Availability::Active)
+}
+
+/// Whether a healthy task keeps serving the slot on a drained node until its replacement runs. Only
+/// `start-first` services keep such a task.
+fn is_served_from_drained_node(state: &ClusterState, home: &OwnedSlot) -> bool {
+    let is_drained =
+        |node: &Node| node.state() != NodeState::Down && node.spec.availability() == Availability::Drain;
+    state.tasks.values().any(|task| {
+        slot_of(task) == *home
+            && should_run(task)
+            && task.status.state == TaskState::Running as i32
+            && !task.status.unhealthy
+            && state
+                .nodes
+                .get(&task.node_id)
+                .is_some_and(|node| is_drained(node))
+    })
 }
 
 /// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and
