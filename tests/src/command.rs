@@ -2,7 +2,7 @@
 //! command.
 
 use std::fmt;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -101,7 +101,8 @@ pub fn run(command: &mut Command, deadline: Duration) -> Result<Output> {
     run_showing(command, deadline, &|_| ())
 }
 
-/// Like [`run`], but passes each line to `show` as it arrives.
+/// Like [`run`], but passes each line to `show` as it arrives. A carriage return also ends a line, because
+/// progress bars redraw themselves that way.
 pub fn run_showing(
     command: &mut Command,
     deadline: Duration,
@@ -160,11 +161,28 @@ fn read_lines(pipe: Option<impl Read>, into: &Mutex<String>, show: &(dyn Fn(&str
     let Some(pipe) = pipe else { return };
     let mut reader = BufReader::new(pipe);
     let mut bytes = Vec::new();
-    while matches!(reader.read_until(b'\n', &mut bytes), Ok(length) if length > 0) {
+    while matches!(read_line(&mut reader, &mut bytes), Ok(length) if length > 0) {
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        show(text.trim_end_matches('\n'));
+        show(text.trim_end_matches(['\n', '\r']));
         into.lock().push_str(&text);
         bytes.clear();
+    }
+}
+
+/// Like [`BufRead::read_until`], but ends at a line feed or a carriage return. Returns the length of `line`.
+fn read_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize> {
+    loop {
+        let available = match reader.fill_buf() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            result => result?,
+        };
+        let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
+        let length = end.map_or(available.len(), |end| end + 1);
+        line.extend_from_slice(&available[..length]);
+        reader.consume(length);
+        if end.is_some() || length == 0 {
+            return Ok(line.len());
+        }
     }
 }
 
@@ -184,6 +202,18 @@ mod tests {
             (3, "out\n", "err\n")
         );
         assert_eq!(output.command, "sh -c 'echo out; echo err >&2; exit 3'");
+    }
+
+    #[test]
+    fn each_state_of_a_progress_bar_is_shown() {
+        let shown = Mutex::new(Vec::new());
+        let output = run_showing(
+            Command::new("printf").arg(r"1/2\r2/2\rdone\nend"),
+            Duration::from_secs(60),
+            &|line| shown.lock().push(line.to_string()),
+        );
+        assert_eq!(output.unwrap().stdout, "1/2\r2/2\rdone\nend");
+        assert_eq!(shown.into_inner(), ["1/2", "2/2", "done", "end"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use anyhow::Result;
 use skep_tests::testbox;
 
 use crate::architecture::Architecture;
-use crate::step;
+use crate::{prebuild, step};
 
 /// Builds the agent for this machine, and returns its path.
 pub fn run(release: bool) -> Result<PathBuf> {
@@ -15,6 +15,7 @@ pub fn run(release: bool) -> Result<PathBuf> {
 
 /// Builds the agent, and returns its path.
 pub fn for_architecture(architecture: Architecture, release: bool) -> Result<PathBuf> {
+    prebuild::stop()?;
     let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep"]);
     if release {
         cargo.arg("--release");

@@ -101,7 +101,7 @@ fn main() -> ExitCode {
         Command::Demo(options) if options.trace => demo::trace::run(),
         Command::Demo(options) => demo::run(&options),
     };
-    match result {
+    match result.and(prebuild::stop()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

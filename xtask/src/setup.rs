@@ -104,7 +104,7 @@ fn install(missing: &[&Prerequisite], should_prebuild: bool) -> Result<()> {
         missing.iter().partition(|need| need.purpose == Purpose::Agent);
     install_packages(&first)?;
     if should_prebuild {
-        prebuild::start();
+        prebuild::start()?;
     }
     let crates: Vec<Job> = missing
         .iter()

@@ -1,7 +1,8 @@
 //! Prints each step of a command with its duration. If a step's program fails, shows the program's last lines
 //! of output. Steps can run in parallel; each output line then names its step.
 
-use std::collections::VecDeque;
+mod tail;
+
 use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::path::Path;
@@ -15,11 +16,12 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use skep_tests::command;
 
+use self::tail::Tail;
+
 /// Longer than a download or an installation should ever take.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// Without a terminal, a long step prints its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
-const TAIL_LINES: usize = 40;
 /// One spinner for each running program, drawn below the output on a terminal.
 static SPINNERS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
@@ -58,9 +60,13 @@ pub fn run_quiet(what: &str, command: &mut Command) -> Result<()> {
     run_quiet_with_timeout(TIMEOUT, what, command)
 }
 
-/// Runs a compiler like [`run_quiet`], but without a timeout. On a small or busy machine, a healthy build can
-/// take hours.
+/// Runs cargo like [`run_quiet`], and shows how many units it has compiled. There is no timeout: on a small
+/// or busy machine, a healthy build can take hours.
 pub fn compile(what: &str, command: &mut Command) -> Result<()> {
+    command
+        .env("CARGO_TERM_PROGRESS_WHEN", "always")
+        .env("CARGO_TERM_PROGRESS_WIDTH", "120")
+        .env("CARGO_TERM_COLOR", "never");
     run_quiet_with_timeout(Duration::MAX, what, command)
 }
 
@@ -69,15 +75,12 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
     print_line(&format!("    {line}"));
     let start = Instant::now();
     let bar = std::io::stderr().is_terminal().then(spinner).transpose()?;
-    let tail = Mutex::new(VecDeque::new());
+    let tail = Mutex::new(Tail::default());
     let show = |text: &str| {
         let mut tail = tail.lock();
-        tail.push_back(text.to_string());
-        if tail.len() > TAIL_LINES {
-            tail.pop_front();
-        }
-        if let Some(bar) = &bar {
-            bar.set_message(text.trim().to_string());
+        tail.push(text);
+        if let Some((bar, status)) = bar.as_ref().zip(tail.status()) {
+            bar.set_message(status.to_string());
         }
     };
     let output = std::thread::scope(|scope| {
@@ -93,11 +96,10 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
     }
     let output = output.with_context(|| what.to_string())?;
     if !output.success() {
-        let tail: Vec<String> = tail.into_inner().into();
         bail!(
             "{what}: `{line}` exited with {}\n{}",
             output.code,
-            tail.join("\n")
+            tail.into_inner().text()
         );
     }
     print_line(&format!(
@@ -109,14 +111,9 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
 
 /// Prints progress until the sender of `ended` is dropped. The last line may be old, because slow steps print
 /// little.
-fn print_progress_periodically(
-    what: &str,
-    start: Instant,
-    tail: &Mutex<VecDeque<String>>,
-    ended: &Receiver<()>,
-) {
+fn print_progress_periodically(what: &str, start: Instant, tail: &Mutex<Tail>, ended: &Receiver<()>) {
     while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let last = tail.lock().back().cloned();
+        let last = tail.lock().status().map(String::from);
         print_progress(what, start, last.as_deref());
     }
 }

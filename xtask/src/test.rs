@@ -119,7 +119,7 @@ fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
     summary.check(allow_skips)?;
     if needs_programs {
         if !build_ebpf::is_up_to_date()? {
-            prebuild::start();
+            prebuild::start()?;
         }
         build_ebpf::run()?;
     }
@@ -144,6 +144,7 @@ fn skip_unsupported(layers: &mut Vec<Layer>, after_setup: bool) -> Vec<Event> {
 }
 
 fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
+    prebuild::stop()?;
     let mut arguments = layer::targets(&[layer]);
     if layer == Layer::Simulation && options.search.is_long() {
         arguments.extend(["--config", OPTIMIZED_SIMULATION]);
@@ -159,6 +160,7 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
 
 /// Builds all layers at once, because most layers alone would keep only one core busy.
 fn build(layers: &[Layer], release: bool) -> Result<()> {
+    prebuild::stop()?;
     let targets = layer::targets(layers);
     let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
     // mmdebstrap waits for the network, and uses one core at most.
