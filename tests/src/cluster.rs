@@ -17,8 +17,8 @@ use crate::node::{COMMAND_TIMEOUT, Node, Settings};
 use crate::runs::{self, Run};
 use crate::{http, images, network, target_dir, testbox};
 
-/// How many runs' logs stay under target/clusters.
-const MAX_LOG_DIRS: usize = 50;
+/// How many runs' logs stay under target/clusters. All suites need about 300 if each test runs alone.
+const MAX_LOG_DIRS: usize = 400;
 
 /// What to build.
 pub struct Builder {

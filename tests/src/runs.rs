@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -80,13 +81,17 @@ pub struct Run {
 impl Run {
     /// Sweeps dead runs of any label, then begins one named after this process.
     pub fn begin(label: &str) -> Result<Arc<Self>> {
+        /// A process uses no name twice, because a new run would replace the logs of the old one.
+        static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
         sweep()?;
         let pid = i32::try_from(std::process::id())?;
         let root = PathBuf::from(format!("{RUN_ROOT}{label}"));
-        let number = (0..)
-            .find(|number| !root.join(run_name(pid, *number)).exists())
-            .unwrap_or(0);
-        let name = run_name(pid, number);
+        let name = loop {
+            let name = run_name(pid, NEXT_NUMBER.fetch_add(1, Ordering::Relaxed));
+            if !root.join(&name).exists() {
+                break name;
+            }
+        };
         let run = Arc::new(Self {
             directory: root.join(&name),
             record: Mutex::new(Record {
