@@ -1,35 +1,51 @@
-//! Runs tests in order on a shared fixture, such as a cluster, and drops the fixture at the end.
+//! Runs a list of tests in order on a shared fixture, such as a cluster, and drops the fixture at the end.
 //!
 //! libtest never drops statics, so a shared cluster would outlive the tests. Suites therefore use
-//! libtest-mimic.
+//! libtest-mimic. `suite/list.rs` defines the entries of a list, and `suite/runner.rs` manages the fixture.
 
+mod list;
 pub mod report;
+mod runner;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use clap::Parser;
+use clap::builder::BoolishValueParser;
 use libtest_mimic::{Arguments, Failed, Trial};
 use parking_lot::Mutex;
 
+pub use self::list::{Selection, Test, basic, gate, slow};
 use self::report::Event;
+use self::runner::{Build, Runner};
 
-/// A named test on the shared fixture.
-pub type Test<F> = (&'static str, fn(&F) -> Result<()>);
+/// The environment variable with the [`Selection`]. The default is `all`.
+pub const SELECTION_VAR: &str = "SKEP_TESTS";
+/// If this environment variable is 1, each test gets a new fixture.
+pub const ALONE_VAR: &str = "SKEP_TESTS_ALONE";
 
 #[derive(Parser)]
 struct CommandLine {
     #[command(flatten)]
     arguments: Arguments,
-    /// More filters. A test often needs an earlier test of its suite.
+    /// More filters. A test runs if it matches any filter.
     more_filters: Vec<String>,
+    /// The tiers that run.
+    #[arg(long, env = SELECTION_VAR, value_enum, default_value_t = Selection::All)]
+    select: Selection,
+    /// Gives each test a new fixture.
+    #[arg(long, env = ALONE_VAR, value_parser = BoolishValueParser::new())]
+    alone: bool,
 }
 
 impl CommandLine {
-    fn selects(&self, name: &str) -> bool {
+    fn selects<F>(&self, test: &Test<F>) -> bool {
+        test.is_in(self.select) && self.matches(test.name)
+    }
+
+    fn matches(&self, name: &str) -> bool {
         let trial = Trial::test(name, || Ok(()));
         let more = self.more_filters.iter().cloned().map(Some);
         more.chain([self.arguments.filter.clone()]).any(|filter| {
@@ -42,42 +58,45 @@ impl CommandLine {
     }
 }
 
-/// Runs the tests that the command line selects. Builds the fixture only if a test runs. A failed test does
-/// not stop the others.
-pub fn run<F: Send + 'static>(build: impl FnOnce() -> Result<F>, tests: &[Test<F>]) -> ExitCode {
-    run_with_reset(build, |_| Ok(()), tests)
+/// Runs the tests that the command line and [`SELECTION_VAR`] select. A failed test does not stop the others.
+///
+/// `build` is called before the first selected test, and again after a test that failed or is
+/// [destructive](Test::destructive).
+pub fn run<F: Send + 'static>(build: impl Fn() -> Result<F> + Send + 'static, tests: &[Test<F>]) -> ExitCode {
+    let build = move |test: &str| {
+        let start = Instant::now();
+        let fixture = build()?;
+        report::append(&Event::Built {
+            test: test.into(),
+            duration: start.elapsed(),
+        })?;
+        Ok(fixture)
+    };
+    run_selected(Box::new(build), tests)
 }
 
-/// Like [`run`], but calls `reset` after a failed test, so that the failure does not spread to the next
-/// tests.
-pub fn run_with_reset<F: Send + 'static>(
-    build: impl FnOnce() -> Result<F>,
-    reset: fn(&F) -> Result<()>,
-    tests: &[Test<F>],
-) -> ExitCode {
+/// Like [`run`], for tests that share nothing.
+pub fn run_without_fixture(tests: &[Test<()>]) -> ExitCode {
+    run_selected(Box::new(|_| Ok(())), tests)
+}
+
+fn run_selected<F: Send + 'static>(build: Build<F>, tests: &[Test<F>]) -> ExitCode {
     let command_line = CommandLine::parse();
-    let selected = tests.iter().filter(|(name, _)| command_line.selects(name));
-    let selected: Vec<Test<F>> = selected.copied().collect();
+    let runner = Arc::new(Mutex::new(Runner::new(tests, build, command_line.alone)));
+    let selected = tests
+        .iter()
+        .enumerate()
+        .filter(|(_, test)| command_line.selects(test));
+    let trials = Vec::from_iter(selected.map(|(index, &Test { name, .. })| {
+        let runner = Arc::clone(&runner);
+        Trial::test(name, move || report_result(name, runner.lock().run(index)))
+    }));
     let arguments = Arguments {
         filter: None,
         test_threads: Some(1),
         ..command_line.arguments
     };
-    let fixture = match selected.first() {
-        Some((first, _)) if !arguments.list => catch_panic(build)
-            .inspect_err(|error| report_failure(&format!("the fixture of {first}"), error))
-            .ok(),
-        _ => None,
-    };
-    let fixture = Arc::new(Mutex::new(fixture));
-    let trials = selected.into_iter().map(|test| {
-        let fixture = Arc::clone(&fixture);
-        Trial::test(test.0, move || match &*fixture.lock() {
-            Some(fixture) => run_test(test, fixture, reset),
-            None => Err("the fixture could not be built".into()),
-        })
-    });
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 /// Combines the exit codes of several suites.
@@ -98,19 +117,17 @@ pub fn skip(name: &str, reason: &str) -> Result<()> {
     })
 }
 
-fn run_test<F>((name, test): Test<F>, fixture: &F, reset: fn(&F) -> Result<()>) -> Result<(), Failed> {
-    let start = Instant::now();
-    if let Err(error) = catch_panic(|| test(fixture)) {
-        report_failure(name, &error);
-        if let Err(error) = catch_panic(|| reset(fixture)) {
-            println!("    the fixture could not be reset: {error:#}");
+fn report_result(name: &str, result: Result<Duration>) -> Result<(), Failed> {
+    match result {
+        Ok(duration) => Ok(report::append(&Event::Passed {
+            name: name.into(),
+            duration,
+        })?),
+        Err(error) => {
+            report_failure(name, &error);
+            Err(Failed::without_message())
         }
-        return Err(Failed::without_message());
     }
-    Ok(report::append(&Event::Passed {
-        name: name.into(),
-        duration: start.elapsed(),
-    })?)
 }
 
 /// Prints the error at once, because the rest of a suite can take many minutes.
@@ -123,31 +140,36 @@ fn report_failure(name: &str, error: &anyhow::Error) {
     }
 }
 
-fn catch_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(anyhow!("panicked: {}", message.unwrap_or("no message")))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const TESTS: &[Test<()>] = &[
+        basic("form", |()| Ok(())),
+        gate("scale", |()| Ok(())),
+        slow("scale_down", |()| Ok(())),
+    ];
+
+    /// `line` begins with the selection, which overrides the environment.
+    fn selected(line: &str) -> Vec<&'static str> {
+        let command_line = CommandLine::parse_from(["suite", "--select"].into_iter().chain(line.split(' ')));
+        let selected = TESTS.iter().filter(|test| command_line.selects(test));
+        selected.map(|test| test.name).collect()
+    }
+
     #[test]
     fn filters_select_tests_as_in_libtest() {
-        let selected = |line: &str| {
-            let command_line = CommandLine::parse_from(line.split(' '));
-            Vec::from_iter(
-                ["form", "scale", "scale_down"]
-                    .into_iter()
-                    .filter(|name| command_line.selects(name)),
-            )
-        };
-        assert_eq!(selected("suite").len(), 3);
-        assert_eq!(selected("suite form down"), ["form", "scale_down"]);
-        assert_eq!(selected("suite --skip down form scale"), ["form", "scale"]);
-        assert_eq!(selected("suite --exact scale"), ["scale"]);
+        assert_eq!(selected("all").len(), 3);
+        assert_eq!(selected("all form down"), ["form", "scale_down"]);
+        assert_eq!(selected("all --skip down form scale"), ["form", "scale"]);
+        assert_eq!(selected("all --exact scale"), ["scale"]);
+    }
+
+    #[test]
+    fn the_gate_and_the_slow_tests_partition_a_list() {
+        assert_eq!(selected("basic"), ["form"]);
+        assert_eq!(selected("gate"), ["form", "scale"]);
+        assert_eq!(selected("slow"), ["scale_down"]);
+        assert_eq!(selected("gate scale"), ["scale"]);
     }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::arp_watcher::{ArpClaim, ArpWatcher, longest_overlap_ms};
 use skep_tests::router::{self, Router};
-use skep_tests::{Cluster, Node, SessionKind, suite, swarm, until};
+use skep_tests::suite::{self, gate};
+use skep_tests::{Cluster, Node, SessionKind, swarm, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -19,43 +20,45 @@ fn main() -> ExitCode {
         println!("{}", cluster.summary());
         Ok(cluster)
     };
-    suite::run(
+    let shared = suite::run(
         make,
         &[
-            ("containers_run_on_every_node", containers_run_on_every_node),
-            (
+            gate("containers_run_on_every_node", containers_run_on_every_node),
+            gate(
                 "nodes_have_separate_hostnames_and_files",
                 nodes_have_separate_hostnames_and_files,
             ),
-            ("the_client_sees_the_nodes", the_client_sees_the_nodes),
-            (
+            gate("the_client_sees_the_nodes", the_client_sees_the_nodes),
+            gate(
                 "a_cut_node_is_unreachable_until_healed",
                 a_cut_node_is_unreachable_until_healed,
             ),
-            (
+            gate(
                 "a_node_cut_behind_its_port_keeps_its_carrier",
                 a_node_cut_behind_its_port_keeps_its_carrier,
             ),
-            (
+            gate(
                 "sessions_survive_and_measure_a_pause",
                 sessions_survive_and_measure_a_pause,
             ),
-            (
+            gate(
                 "arp_watcher_finds_the_address_owner",
                 arp_watcher_finds_the_address_owner,
             ),
-            ("the_router_spreads_flows", the_router_spreads_flows),
-            (
+            gate("the_router_spreads_flows", the_router_spreads_flows),
+            gate(
                 "killed_node_restarts_with_its_disk",
                 killed_node_restarts_with_its_disk,
             ),
-            (
+            gate(
                 "dockers_own_swarm_runs_on_the_nodes",
                 dockers_own_swarm_runs_on_the_nodes,
-            ),
-            ("run_is_cleaned_up", run_is_cleaned_up),
+            )
+            .destructive(),
         ],
-    )
+    );
+    let own = suite::run_without_fixture(&[gate("run_is_cleaned_up", run_is_cleaned_up)]);
+    suite::all([shared, own])
 }
 
 fn containers_run_on_every_node(cluster: &Cluster) -> Result<()> {
@@ -291,7 +294,7 @@ fn killed_node_restarts_with_its_disk(cluster: &Cluster) -> Result<()> {
     let state = node.docker_ok(&["ps", "-a", "--format", "{{.Names}} {{.State}}"])?;
     ensure!(state == "old exited", "{state}");
     ensure!(reachable(cluster, &node.address().to_string())?);
-    Ok(())
+    node.docker_ok(&["rm", "old"]).map(drop)
 }
 
 /// Real Swarm shows that the nodes are good enough for an orchestrator, and that the helpers in [`swarm`]
@@ -331,7 +334,7 @@ fn dockers_own_swarm_runs_on_the_nodes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn run_is_cleaned_up(_: &Cluster) -> Result<()> {
+fn run_is_cleaned_up(_: &()) -> Result<()> {
     let cluster = Cluster::builder("left").without_agent().build()?;
     let node = cluster.node(1);
     node.docker_ok(&["run", "-d", "busybox", "sleep", "1000"])?;

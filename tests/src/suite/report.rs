@@ -12,12 +12,27 @@ use serde::{Deserialize, Serialize};
 /// The environment variable with the path of the report. Without it, suites write no report.
 pub const PATH: &str = "SKEP_TEST_REPORT";
 
-/// The result of a test.
+/// The result of a test, or the build of a fixture.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Event {
-    Passed { name: String, duration: Duration },
-    Failed { name: String, error: String },
-    Skipped { name: String, reason: String },
+    /// A fixture was built for `test`, and for the tests that follow it.
+    Built {
+        test: String,
+        duration: Duration,
+    },
+    /// `duration` includes the prerequisites that had to run first, but not the build of a fixture.
+    Passed {
+        name: String,
+        duration: Duration,
+    },
+    Failed {
+        name: String,
+        error: String,
+    },
+    Skipped {
+        name: String,
+        reason: String,
+    },
 }
 
 pub(super) fn append(event: &Event) -> Result<()> {

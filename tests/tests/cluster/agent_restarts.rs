@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::session::Sessions;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, Session, SessionKind, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    ("sessions_survive_agent_restarts", sessions_survive_agent_restarts),
-    ("sessions_survive_killed_agents", sessions_survive_killed_agents),
-    (
+    slow("sessions_survive_agent_restarts", sessions_survive_agent_restarts),
+    slow("sessions_survive_killed_agents", sessions_survive_killed_agents),
+    slow(
         "only_task_gets_connections_while_its_agent_is_down",
         only_task_gets_connections_while_its_agent_is_down,
     ),
-    (
+    slow(
         "sessions_survive_switch_to_clsact_and_back",
         sessions_survive_switch_to_clsact_and_back,
     ),

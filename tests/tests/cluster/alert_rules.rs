@@ -14,22 +14,27 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 use skep_tests::small_disk::on_a_small_disk;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, command, swarm, until, workspace};
 
 use super::DEFAULT_TIMEOUT;
 use collector::AlertCollector;
 
-pub const TESTS: &[Test<Cluster>] = &[
-    ("healthy_swarm_fires_no_alerts", healthy_swarm_fires_no_alerts),
-    ("each_alert_fires_on_its_fault", each_alert_fires_on_its_fault),
-];
+pub const TESTS: &[Test<Cluster>] = &[slow(
+    "each_alert_fires_on_its_fault",
+    each_alert_fires_on_its_fault,
+)];
+
+pub const WITHOUT_CLUSTER: &[Test<()>] = &[gate(
+    "healthy_swarm_fires_no_alerts",
+    healthy_swarm_fires_no_alerts,
+)];
 
 /// The size of the disk that is filled. The gateway's program is on it, too.
 const DISK_SIZE_MB: usize = 512;
 const ADDRESS: &str = "192.168.50.100";
 
-fn healthy_swarm_fires_no_alerts(_: &Cluster) -> Result<()> {
+fn healthy_swarm_fires_no_alerts(_: &()) -> Result<()> {
     let cases = workspace().join("tests/tests/cluster/alert_rules/quiet.yml");
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["test", "rules"]).arg(cases);

@@ -6,12 +6,12 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, Webhook, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Cluster>] = &[(
+pub const TESTS: &[Test<Cluster>] = &[slow(
     "alert_is_sent_once_on_firing_and_on_resolution",
     alert_is_sent_once_on_firing_and_on_resolution,
 )];

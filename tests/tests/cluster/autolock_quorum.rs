@@ -6,12 +6,15 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[("autolock_and_force_new_cluster", autolock_and_force_new_cluster)];
+pub const TESTS: &[Test<()>] = &[slow(
+    "autolock_and_force_new_cluster",
+    autolock_and_force_new_cluster,
+)];
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 

@@ -5,50 +5,41 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, basic};
 use skep_tests::{Cluster, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const BEFORE: &[Test<Cluster>] = &[
-    ("a_swarm_of_three_managers_forms", a_swarm_of_three_managers_forms),
-    (
+    basic("a_swarm_of_three_managers_forms", a_swarm_of_three_managers_forms),
+    basic(
         "a_service_reaches_its_replicas_spread_over_the_nodes",
         a_service_reaches_its_replicas_spread_over_the_nodes,
     ),
-    (
+    basic(
         "every_node_serves_the_published_port",
         every_node_serves_the_published_port,
     ),
-    (
+    basic(
         "the_node_itself_reaches_the_published_port",
         the_node_itself_reaches_the_published_port,
     ),
-    ("names_resolve_to_vip_and_tasks", names_resolve_to_vip_and_tasks),
-    (
+    basic("names_resolve_to_vip_and_tasks", names_resolve_to_vip_and_tasks),
+    basic(
         "the_vip_reaches_all_tasks_from_every_node",
         the_vip_reaches_all_tasks_from_every_node,
     ),
 ];
 
-pub const AFTER: &[Test<Cluster>] = &[("scale_and_remove_leave_nothing", scale_and_remove_leave_nothing)];
+pub const AFTER: &[Test<Cluster>] =
+    &[basic("scale_and_remove_leave_nothing", scale_and_remove_leave_nothing).destructive()];
 
-fn a_swarm_of_three_managers_forms(cluster: &Cluster) -> Result<()> {
-    swarm::form(cluster)?;
-    for node in &cluster.nodes {
-        let rows = swarm::nodes(node)?;
-        let names: BTreeSet<&str> = rows.iter().map(|[name, _, _]| name.as_str()).collect();
-        ensure!(names == BTreeSet::from(["node1", "node2", "node3"]), "{rows:?}");
-        ensure!(
-            rows.iter().all(|[_, _, role]| !role.is_empty()),
-            "not all are managers: {rows:?}"
-        );
-        ensure!(node.docker_ok(&["info", "--format", "{{.Swarm.LocalNodeState}}"])? == "active");
-    }
-    Ok(())
-}
-
-fn a_service_reaches_its_replicas_spread_over_the_nodes(cluster: &Cluster) -> Result<()> {
+/// Builds the shared swarm: three managers, and the service `web` with two tasks on each node. The service is
+/// on the network `app`, and publishes port 8080.
+pub fn build() -> Result<Cluster> {
+    let cluster = Cluster::builder("test").nodes(3).build()?;
+    println!("{}", cluster.summary());
+    swarm::form(&cluster)?;
     let node = cluster.node(1);
     node.docker_ok(&["network", "create", "-d", "overlay", "app"])?;
     // Without --detach the CLI waits until the service has converged.
@@ -66,6 +57,25 @@ fn a_service_reaches_its_replicas_spread_over_the_nodes(cluster: &Cluster) -> Re
         node.docker_ok(&[&create[..], &["-p", "8080:80", "-p", "8080:80/udp", "skep-test"]].concat())?;
     ensure!(printed.contains("converged"), "{printed}");
     node.wait_until_all_applied()?;
+    Ok(cluster)
+}
+
+fn a_swarm_of_three_managers_forms(cluster: &Cluster) -> Result<()> {
+    for node in &cluster.nodes {
+        let rows = swarm::nodes(node)?;
+        let names: BTreeSet<&str> = rows.iter().map(|[name, _, _]| name.as_str()).collect();
+        ensure!(names == BTreeSet::from(["node1", "node2", "node3"]), "{rows:?}");
+        ensure!(
+            rows.iter().all(|[_, _, role]| !role.is_empty()),
+            "not all are managers: {rows:?}"
+        );
+        ensure!(node.docker_ok(&["info", "--format", "{{.Swarm.LocalNodeState}}"])? == "active");
+    }
+    Ok(())
+}
+
+fn a_service_reaches_its_replicas_spread_over_the_nodes(cluster: &Cluster) -> Result<()> {
+    let node = cluster.node(1);
     for node in &cluster.nodes {
         ensure!(swarm::replicas(node, "web")? == "6/6");
     }

@@ -5,21 +5,21 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    (
+    slow(
         "host_behind_closed_port_is_reported_and_gets_no_tasks",
         host_behind_closed_port_is_reported_and_gets_no_tasks,
     ),
-    (
+    slow(
         "subnet_conflict_with_host_is_reported",
         subnet_conflict_with_host_is_reported,
     ),
-    (
+    gate(
         "skep_test_network_runs_all_checks_and_cleans_up",
         skep_test_network_runs_all_checks_and_cleans_up,
     ),
@@ -208,7 +208,23 @@ fn inventory(cluster: &Cluster) -> Result<Vec<BTreeSet<String>>> {
     Ok(found.iter().map(lines).collect())
 }
 
+/// An earlier test may have removed a service whose containers are not gone yet.
+fn wait_until_only_web_has_containers(cluster: &Cluster) -> Result<()> {
+    let tasks = "--filter=label=com.docker.swarm.task.id";
+    until("the removal of earlier services", DEFAULT_TIMEOUT, || {
+        for node in &cluster.nodes {
+            let names = node
+                .engine(&["ps", "--all", tasks, "--format={{.Names}}"])?
+                .ok()?;
+            ensure!(names.lines().all(|name| name.starts_with("web.")), "{names}");
+        }
+        Ok(Some(()))
+    })
+    .map(drop)
+}
+
 fn skep_test_network_runs_all_checks_and_cleans_up(cluster: &Cluster) -> Result<()> {
+    wait_until_only_web_has_containers(cluster)?;
     let before = inventory(cluster)?;
     let output = cluster.node(2).skep(&["test", "network"])?;
     for text in [

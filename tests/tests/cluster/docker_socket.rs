@@ -15,12 +15,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skep_tests::command::{self, Output};
 use skep_tests::runs::Process;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, Node, client, swarm};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Cluster>] = &[(
+pub const TESTS: &[Test<Cluster>] = &[gate(
     "docker_socket_reaches_skep_and_falls_back_to_engine",
     docker_socket_reaches_skep_and_falls_back_to_engine,
 )];

@@ -6,19 +6,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, Output, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    ("a_healthy_node_has_no_findings", a_healthy_node_has_no_findings),
-    (
+    gate("a_healthy_node_has_no_findings", a_healthy_node_has_no_findings),
+    slow(
         "packets_that_rp_filter_drops_are_found",
         packets_that_rp_filter_drops_are_found,
     ),
-    ("doctor_finds_injected_faults", doctor_finds_injected_faults),
 ];
+
+pub const ON_OWN_NODE: &[Test<()>] = &[slow("doctor_finds_injected_faults", doctor_finds_injected_faults)];
 
 /// Each entry has a fault's name in the doctor's output, the script that causes it, and the script that fixes
 /// it.
@@ -161,7 +162,7 @@ fn packets_that_rp_filter_drops_are_found(cluster: &Cluster) -> Result<()> {
 }
 
 /// On a node of its own, at first without a swarm.
-fn doctor_finds_injected_faults(_: &Cluster) -> Result<()> {
+fn doctor_finds_injected_faults(_: &()) -> Result<()> {
     let cluster = Cluster::builder("doctor").build()?;
     let node = cluster.node(1);
     sh(node, CLOCK)?;

@@ -5,35 +5,35 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, basic};
 use skep_tests::{Cluster, client, network, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    (
+    basic(
         "attachable_network_accepts_plain_containers",
         attachable_network_accepts_plain_containers,
     ),
-    ("networks_are_isolated", networks_are_isolated),
-    (
+    basic("networks_are_isolated", networks_are_isolated),
+    basic(
         "recreated_network_is_a_new_network",
         recreated_network_is_a_new_network,
     ),
-    (
+    basic(
         "containers_have_egress_and_external_dns",
         containers_have_egress_and_external_dns,
     ),
-    (
+    basic(
         "streams_pass_through_to_the_engine",
         streams_pass_through_to_the_engine,
     ),
-    (
+    basic(
         "a_vip_without_tasks_refuses_at_once",
         a_vip_without_tasks_refuses_at_once,
     ),
-    ("an_update_replaces_every_task", an_update_replaces_every_task),
-    ("big_packets_arrive", big_packets_arrive),
+    basic("an_update_replaces_every_task", an_update_replaces_every_task),
+    basic("big_packets_arrive", big_packets_arrive),
 ];
 
 /// The CLI watches a service for this long after the service has converged. `basics.rs` tests the default of

@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, basic};
 use skep_tests::{Cluster, Node, Reply, client, command, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    ("a_killed_container_is_replaced", a_killed_container_is_replaced),
-    (
+    basic("a_killed_container_is_replaced", a_killed_container_is_replaced),
+    basic(
         "an_agent_that_restarts_adopts_its_containers",
         an_agent_that_restarts_adopts_its_containers,
     ),
-    (
+    basic(
         "rejoining_manager_does_not_disrupt_the_leader",
         rejoining_manager_does_not_disrupt_the_leader,
     ),
-    ("killed_node_fails_no_request", killed_node_fails_no_request),
-    ("restarted_node_serves_again", restarted_node_serves_again),
+    basic("killed_node_fails_no_request", killed_node_fails_no_request).destructive(),
+    basic("restarted_node_serves_again", restarted_node_serves_again).after("killed_node_fails_no_request"),
 ];
 
 fn ids(cluster: &Cluster) -> Result<BTreeSet<String>> {

@@ -1,7 +1,6 @@
-//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order,
-//! beginning with `basics.rs` (the first service). Four groups have their own clusters: `autolock_quorum.rs`
-//! with `recovery.rs`, `node_lifecycle.rs` (one node), `cloud.rs`, and `migrate_rescue.rs` (migration from
-//! Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
+//! Basic tests on three nodes with the stock docker CLI. Most tests share the swarm and the service that
+//! `basics.rs` builds. The tests in `cloud.rs` and in `volumes.rs` share other clusters, and the rest build
+//! their own. `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod agent_restarts;
 mod alert_rules;
@@ -24,20 +23,12 @@ mod volumes;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
 use skep_tests::{Cluster, suite};
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    // The layer `basics` sets this variable. These tests need only the tools of the demo.
-    if std::env::var_os("SKEP_BASICS_ONLY").is_some() {
-        return suite::run(
-            build,
-            &[basics::BEFORE, everyday_use::TESTS, faults::TESTS, basics::AFTER].concat(),
-        );
-    }
     let tests: Vec<suite::Test<Cluster>> = [
         basics::BEFORE,
         everyday_use::TESTS,
@@ -47,26 +38,25 @@ fn main() -> ExitCode {
         connectivity::TESTS,
         alerts::TESTS,
         agent_restarts::TESTS,
+        // From here on, node 3 may have no task of `web`.
         faults::TESTS,
         alert_rules::TESTS,
         basics::AFTER,
     ]
     .concat();
-    let shared = suite::run(build, &tests);
+    let shared = suite::run(basics::build, &tests);
     // These groups mostly wait, so they run in parallel.
     let [lone, others, moves] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| {
             suite::all([
-                suite::run(
-                    || Ok(()),
-                    &[autolock_quorum::TESTS, volumes::newest_data::TESTS].concat(),
-                ),
+                suite::run_without_fixture(&[autolock_quorum::TESTS, volumes::newest_data::TESTS].concat()),
                 cloud::run(),
             ])
         });
-        let others = suite::run(
-            || Ok(()),
+        let others = suite::run_without_fixture(
             &[
+                alert_rules::WITHOUT_CLUSTER,
+                doctor::ON_OWN_NODE,
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,
                 migrate_port_forwarding::TESTS,
@@ -74,18 +64,8 @@ fn main() -> ExitCode {
             ]
             .concat(),
         );
-        let moves = suite::run_with_reset(
-            volumes::Fixture::build,
-            volumes::Fixture::reset,
-            &volumes::tests(),
-        );
+        let moves = suite::run(volumes::Fixture::build, &volumes::tests());
         [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });
     suite::all([shared, lone, others, moves])
-}
-
-fn build() -> Result<Cluster> {
-    let cluster = Cluster::builder("test").nodes(3).build()?;
-    println!("{}", cluster.summary());
-    Ok(cluster)
 }

@@ -10,12 +10,12 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use skep_tests::client::{Background, count_by_host, replies};
 use skep_tests::cluster::agent_binary;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, Output, ServerInfo, SessionKind, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[("hosts_forward_ports", hosts_forward_ports)];
+pub const TESTS: &[Test<()>] = &[slow("hosts_forward_ports", hosts_forward_ports)];
 
 /// Moves from Docker Swarm to Skep during the test. Both swarms publish it from the start.
 const MIGRATING_PORT: u16 = 8080;

@@ -5,12 +5,12 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use skep_tests::cluster::agent_binary;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
+pub const TESTS: &[Test<()>] = &[gate("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
 
 const COPY: &str = "/run/old-swarm";
 /// Appends its secret to a file in its volume at each start.

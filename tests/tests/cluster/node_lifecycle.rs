@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, until, wait};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<()>] = &[(
+pub const TESTS: &[Test<()>] = &[slow(
     "node_survives_changes_and_cleans_up",
     node_survives_changes_and_cleans_up,
 )];

@@ -11,40 +11,40 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skep_tests::runs::Process;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    ("a_name_in_use_is_refused", a_name_in_use_is_refused),
-    (
+    gate("a_name_in_use_is_refused", a_name_in_use_is_refused),
+    gate(
         "a_port_of_another_service_is_refused",
         a_port_of_another_service_is_refused,
     ),
-    (
+    slow(
         "port_bound_by_host_process_is_reported_and_not_taken",
         port_bound_by_host_process_is_reported_and_not_taken,
     ),
-    ("unknown_image_fails_the_task", unknown_image_fails_the_task),
-    (
+    slow("unknown_image_fails_the_task", unknown_image_fails_the_task),
+    slow(
         "unsatisfiable_constraint_leaves_task_pending",
         unsatisfiable_constraint_leaves_task_pending,
     ),
-    (
+    slow(
         "an_overlapping_subnet_is_refused",
         an_overlapping_subnet_is_refused,
     ),
-    ("invalid_joins_are_refused", invalid_joins_are_refused),
-    (
+    slow("invalid_joins_are_refused", invalid_joins_are_refused),
+    slow(
         "unimplemented_features_are_refused",
         unimplemented_features_are_refused,
     ),
-    (
+    gate(
         "agent_refuses_to_start_on_failed_preconditions",
         agent_refuses_to_start_on_failed_preconditions,
     ),
-    (
+    gate(
         "agent_is_ready_before_the_engine_responds",
         agent_is_ready_before_the_engine_responds,
     ),

@@ -13,24 +13,24 @@ mod replication;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::{Node, suite};
+use skep_tests::Node;
+use skep_tests::suite::{Test, gate, slow};
 
 pub use self::fixture::Fixture;
 use self::fixture::{Move, Step};
 
-/// The last test leaves a node off.
-pub fn tests() -> [suite::Test<Fixture>; 5] {
+pub fn tests() -> [Test<Fixture>; 5] {
     [
-        ("backups_restore_databases", backups::in_directory),
-        ("replication_rolls_back_and_fails_over", replication::replication),
-        ("moves_databases_with_every_commit", plain),
-        (
+        gate("backups_restore_databases", backups::in_directory),
+        gate("replication_rolls_back_and_fails_over", replication::replication),
+        gate("moves_databases_with_every_commit", plain),
+        slow(
             "moves_fail_on_a_full_disk_and_the_service_keeps_running",
             full_disk,
         ),
         match std::env::var_os("SKEP_WEED") {
-            Some(_) => ("backups_in_s3_survive_kills", backups::in_s3),
-            None => ("moves_survive_kills", kills),
+            Some(_) => slow("backups_in_s3_survive_kills", backups::in_s3).destructive(),
+            None => slow("moves_survive_kills", kills).destructive(),
         },
     ]
 }

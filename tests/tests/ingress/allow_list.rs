@@ -3,13 +3,13 @@
 //! themselves. `tricks.py` sends unusual packets.
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{client, network, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture};
 
-pub const TESTS: &[Test<Fixture>] = &[("only_allowed_clients_connect", only_allowed_clients_connect)];
+pub const TESTS: &[Test<Fixture>] = &[gate("only_allowed_clients_connect", only_allowed_clients_connect)];
 
 const PORT: u16 = 8092;
 const HOST_PORT: u16 = 8093;

@@ -6,14 +6,17 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, client, network, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::allow_list::{BROADCAST, OTHER, V6, crafted_packets_do_not_bypass, expect};
 use super::fixture::{ADDRESS, Fixture, PORT};
 
-pub const TESTS: &[Test<Fixture>] = &[("banned_clients_do_not_connect", banned_clients_do_not_connect)];
+pub const TESTS: &[Test<Fixture>] = &[slow(
+    "banned_clients_do_not_connect",
+    banned_clients_do_not_connect,
+)];
 
 const HOST_PORT: u16 = 8094;
 

@@ -6,34 +6,38 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, network, target_dir, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "a_zone_needs_port_53_on_every_node",
         a_zone_needs_port_53_on_every_node,
     ),
-    (
+    gate(
         "every_node_serves_zone_over_udp_tcp_and_tls",
         every_node_serves_zone_over_udp_tcp_and_tls,
     ),
-    ("names_follow_services_and_nodes", names_follow_services_and_nodes),
-    ("dnsmasq_forwards_the_zone", dnsmasq_forwards_the_zone),
-    (
+    slow("names_follow_services_and_nodes", names_follow_services_and_nodes)
+        .after("every_node_serves_zone_over_udp_tcp_and_tls"),
+    slow("dnsmasq_forwards_the_zone", dnsmasq_forwards_the_zone)
+        .after("every_node_serves_zone_over_udp_tcp_and_tls"),
+    slow(
         "idle_connections_do_not_block_clients",
         idle_connections_do_not_block_clients,
-    ),
-    (
+    )
+    .after("every_node_serves_zone_over_udp_tcp_and_tls"),
+    slow(
         "query_flood_does_not_affect_containers",
         query_flood_does_not_affect_containers,
-    ),
+    )
+    .after("every_node_serves_zone_over_udp_tcp_and_tls"),
 ];
 
-pub const ZONE: &str = "swarm.example.lan";
+const ZONE: &str = "swarm.example.lan";
 /// Queries as fast as it can for 3 s, and then prints how many of 1,000 idle connections stayed open.
 const FLOOD: &str = r#"
 import socket, sys, time

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use skep_tests::router::{ANYCAST_ADDRESS, REMOTE_CLIENT, Router};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, SessionKind, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 use super::sessions::{SessionGroup, check_sessions};
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[slow(
     "connections_survive_death_of_ecmp_node",
     connections_survive_death_of_ecmp_node,
 )];

@@ -8,18 +8,18 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::SessionKind;
 use skep_tests::arp_watcher::{ArpClaim, longest_overlap_ms};
 use skep_tests::session::AvailabilityProbe;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 
 use super::fixture::{ADDRESS, Fixture, PORT, after, entry};
 use super::sessions::{SessionGroup, check_sessions, hosts_on};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("failover_from_node_with_tasks", failover_from_node_with_tasks),
-    (
+    gate("failover_from_node_with_tasks", failover_from_node_with_tasks),
+    slow(
         "failover_from_leader_and_second_node_at_once",
         failover_from_leader_and_second_node_at_once,
     ),
-    ("failover_right_after_scaling", failover_right_after_scaling),
+    slow("failover_right_after_scaling", failover_right_after_scaling),
 ];
 
 /// The address of the second active node.

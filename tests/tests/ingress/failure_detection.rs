@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use skep_tests::client::{Background, unix_ms};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{ConnectReport, Node};
 
@@ -16,12 +16,12 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::{Fixture, PORT};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_slow_node_is_not_dead", a_slow_node_is_not_dead),
-    (
+    slow("a_slow_node_is_not_dead", a_slow_node_is_not_dead),
+    slow(
         "dns_drops_partitioned_node_and_restores_it",
         dns_drops_partitioned_node_and_restores_it,
     ),
-    (
+    slow(
         "connections_reach_live_tasks_when_a_node_dies",
         connections_reach_live_tasks_when_a_node_dies,
     ),
@@ -55,7 +55,12 @@ fn named(fixture: &Fixture) -> Result<Vec<TaskContainer>> {
     let manager = fixture.leader()?;
     if swarm::replicas(manager, "named").is_err() {
         manager.docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
-        fixture.create("named", 5, 8084, &["--network", "inner"])?;
+        fixture.create(
+            "named",
+            5,
+            8084,
+            &["--network", "inner", "--replicas-max-per-node", "1"],
+        )?;
     }
     fixture.wait_for_tasks("named", 5)
 }

@@ -1,13 +1,12 @@
-//! Builds the swarm that the ingress tests share, and repairs it after a failed test. Has helpers to move
-//! addresses and create services. Also tests that a node takes each new address, and that invalid addresses
-//! are refused.
+//! Builds the swarm that the ingress tests share. Has helpers to move addresses and create services. Also
+//! tests that a node takes each new address, and that invalid addresses are refused.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use skep_tests::arp_watcher::ArpWatcher;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, until};
 
@@ -20,11 +19,11 @@ pub const ADDRESS: &str = "192.168.50.100";
 pub const PORT: u16 = 8080;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "floating_ip_is_assigned_and_responds",
         floating_ip_is_assigned_and_responds,
     ),
-    ("invalid_floating_ip_is_refused", invalid_floating_ip_is_refused),
+    gate("invalid_floating_ip_is_refused", invalid_floating_ip_is_refused),
 ];
 
 /// A swarm with a floating IP and a service, and an ARP watcher.
@@ -191,46 +190,6 @@ impl Fixture {
         self.wait_until_healthy()
     }
 
-    /// Resets the swarm after a failed test: reconnects and starts all nodes, and removes everything except
-    /// the shared address and service.
-    pub fn reset(&self) -> Result<()> {
-        for node in self.cluster.live_nodes() {
-            node.heal()?;
-            node.heal_keeping_carrier()?;
-            node.set_isolated(false)?;
-            // If the object was not created, there is nothing to remove.
-            node.exec(&["nft", "delete table inet deaf"])?;
-            if node.agent().is_err() {
-                node.start_agent()?;
-            }
-        }
-        self.revive()?;
-        let manager = self.leader()?;
-        manager.skep(&["ingress", "allow", "all"])?;
-        // This fails if there is no zone.
-        manager.skep_output(&["dns", "zone", "rm", super::dns_zones::ZONE])?;
-        let services = manager.docker_ok(&["service", "ls", "--format", "{{.Name}}"])?;
-        let services: Vec<&str> = services.lines().filter(|name| *name != "web").collect();
-        if !services.is_empty() {
-            self.remove(&services)?;
-        }
-        let text = manager.skep(&["floating-ip", "ls", "-o", "json"])?;
-        let entries: Vec<Entry> = serde_json::from_str(&text).with_context(|| text.clone())?;
-        for entry in entries {
-            let address = entry.address.split('/').next().unwrap_or_default();
-            if address != ADDRESS {
-                manager.skep(&["floating-ip", "rm", address])?;
-            }
-        }
-        let last = self.cluster.nodes.last().context("no node")?;
-        manager.docker_ok(&["node", "update", "--availability", "active", last.name()])?;
-        let networks = manager.docker_ok(&["network", "ls", "--format", "{{.Name}}"])?;
-        if networks.lines().any(|name| name == "inner") {
-            manager.docker_ok(&["network", "rm", "inner"])?;
-        }
-        Ok(())
-    }
-
     /// Waits until all nodes are Ready and each sees that the address is held.
     pub fn wait_until_healthy(&self) -> Result<()> {
         let observer = self.other_than(&[])?;
@@ -275,7 +234,10 @@ pub fn after(unix_ms: u128, killed: u128) -> String {
     format!("{} ms", unix_ms as i128 - killed as i128)
 }
 
-fn floating_ip_is_assigned_and_responds(fixture: &Fixture) -> Result<()> {
+/// Builds the shared swarm: three managers and two workers, with [`ADDRESS`] and the service `web` on
+/// [`PORT`]. Checks the first assignment of the address, which a test could no longer see.
+pub fn build_shared() -> Result<Fixture> {
+    let fixture = Fixture::build("ingress", 5, 3)?;
     let node = fixture.node(1);
     node.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     let (entry, took) = until("an active node", DEFAULT_TIMEOUT, || {
@@ -291,6 +253,13 @@ fn floating_ip_is_assigned_and_responds(fixture: &Fixture) -> Result<()> {
         reason => reason.and_then(|reason| reason.strip_prefix("handed over by ")),
     };
     fixture.named(first.with_context(|| format!("no first assignment: {entry:?}"))?)?;
+    fixture.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
+    fixture.wait_until_healthy()?;
+    Ok(fixture)
+}
+
+fn floating_ip_is_assigned_and_responds(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     until("agreement on the active node", DEFAULT_TIMEOUT, || {
         let active = fixture.active_node(node, ADDRESS)?.name();
         for other in fixture.cluster.live_nodes() {
@@ -299,7 +268,6 @@ fn floating_ip_is_assigned_and_responds(fixture: &Fixture) -> Result<()> {
         }
         Ok(Some(()))
     })?;
-    fixture.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
     fixture.wait_for_response(ADDRESS, PORT)?;
     // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the
     // address after it has responded for five seconds, which may be now.

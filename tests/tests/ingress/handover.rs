@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, SessionKind, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -14,9 +14,9 @@ use super::fixture::{ADDRESS, Fixture, PORT, entry};
 use super::sessions::{SessionGroup, ensure_survived};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_move_loses_nothing", a_move_loses_nothing),
-    ("stopped_agent_hands_over", stopped_agent_hands_over),
-    ("drained_node_hands_over", drained_node_hands_over),
+    gate("a_move_loses_nothing", a_move_loses_nothing),
+    slow("stopped_agent_hands_over", stopped_agent_hands_over),
+    slow("drained_node_hands_over", drained_node_hands_over),
 ];
 
 /// Every request must get a response while `change` takes the address from its active node. Returns the new

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::arp_watcher::{ArpClaim, longest_overlap_ms};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -13,15 +13,15 @@ use super::failover::LEASE_MS;
 use super::fixture::{ADDRESS, Fixture, after, entry};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "isolated_active_node_releases_the_address",
         isolated_active_node_releases_the_address,
     ),
-    (
+    slow(
         "partitioned_active_node_rejoins_without_conflict",
         partitioned_active_node_rejoins_without_conflict,
     ),
-    (
+    slow(
         "active_node_with_paused_agent_stops_arp_replies",
         active_node_with_paused_agent_stops_arp_replies,
     ),

@@ -46,9 +46,9 @@ fn main() -> ExitCode {
     ]
     .concat();
     let code = suite::all([
-        suite::run_with_reset(|| Fixture::build("ingress", 5, 3), Fixture::reset, &five),
-        suite::run_with_reset(|| Fixture::build("pair", 2, 2), Fixture::reset, two_nodes::TESTS),
-        suite::run(|| Ok(()), scaling::END),
+        suite::run(fixture::build_shared, &five),
+        suite::run(|| Fixture::build("pair", 2, 2), two_nodes::TESTS),
+        suite::run_without_fixture(scaling::END),
     ]);
     scaling::clean_up();
     code

@@ -5,31 +5,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, SessionKind, client, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("bad_labels_are_refused", bad_labels_are_refused),
-    (
+    gate("bad_labels_are_refused", bad_labels_are_refused),
+    slow(
         "two_addresses_publish_the_same_port_independently",
         two_addresses_publish_the_same_port_independently,
     ),
-    (
+    slow(
         "local_port_is_served_only_by_its_node",
         local_port_is_served_only_by_its_node,
     ),
-    (
+    slow(
         "a_direct_reply_does_not_pass_the_entry_node",
         a_direct_reply_does_not_pass_the_entry_node,
     ),
-    (
+    slow(
         "direct_replies_are_refused_where_the_network_drops_them",
         direct_replies_are_refused_where_the_network_drops_them,
     ),
-    (
+    gate(
         "host_port_preserves_client_address",
         host_port_preserves_client_address,
     ),

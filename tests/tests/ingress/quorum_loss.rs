@@ -6,14 +6,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{SessionKind, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture, entry};
 use super::sessions::{SessionGroup, check_sessions};
 
-pub const TESTS: &[Test<Fixture>] = &[("data_plane_survives_quorum_loss", data_plane_survives_quorum_loss)];
+pub const TESTS: &[Test<Fixture>] = &[slow(
+    "data_plane_survives_quorum_loss",
+    data_plane_survives_quorum_loss,
+)];
 
 /// How long there is no quorum. `SKEP_TEST_NO_QUORUM_S=600` for the ten minutes by hand.
 const NO_QUORUM: Duration = Duration::from_secs(40);
@@ -29,11 +32,11 @@ fn no_quorum() -> Duration {
 fn data_plane_survives_quorum_loss(fixture: &Fixture) -> Result<()> {
     fixture
         .leader()?
-        .docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
+        .docker_ok(&["network", "create", "-d", "overlay", "quorum"])?;
     // No task runs on the managers that die. Two run on one node, and one of these is killed later.
     let options = [
         "--network",
-        "inner",
+        "quorum",
         "--constraint",
         "node.hostname!=node1",
         "--constraint",

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Session, SessionKind, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -16,12 +16,12 @@ use super::fixture::{ADDRESS, Fixture, PORT};
 use super::sessions::{SessionGroup, ensure_survived, hosts_on};
 
 /// The first step. It runs in the suite of another swarm, so that its load disturbs no test of that swarm.
-pub const BEGIN: &[Test<Fixture>] = &[("flows_survive_scaling", |other| {
+pub const BEGIN: &[Test<Fixture>] = &[slow("flows_survive_scaling", |other| {
     *SCALED.lock() = Some(scale()?);
     swarm::wait_for_nodes(other.node(1), other.cluster.nodes.len(), DEFAULT_TIMEOUT).map(drop)
 })];
 
-pub const END: &[Test<()>] = &[("scaled_flows_survive_failover", |()| {
+pub const END: &[Test<()>] = &[slow("scaled_flows_survive_failover", |()| {
     let scaled = SCALED.lock().take();
     kill_active_node(scaled.map_or_else(scale, Ok)?)
 })];

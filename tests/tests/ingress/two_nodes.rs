@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::arp_watcher::ArpClaim;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, client, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -14,19 +14,21 @@ use super::fixture::{ADDRESS, Fixture, after, entry};
 use super::isolated_node::last_of;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "both_nodes_agree_on_the_active_node",
         both_nodes_agree_on_the_active_node,
     ),
-    (
+    slow(
         "node_without_gateway_releases_the_address",
         node_without_gateway_releases_the_address,
-    ),
-    (
+    )
+    .after("both_nodes_agree_on_the_active_node"),
+    slow(
         "both_nodes_are_active_until_partition_heals",
         both_nodes_are_active_until_partition_heals,
-    ),
-    ("surviving_node_takes_over", surviving_node_takes_over),
+    )
+    .after("both_nodes_agree_on_the_active_node"),
+    slow("surviving_node_takes_over", surviving_node_takes_over).after("both_nodes_agree_on_the_active_node"),
 ];
 
 /// After they reconnect, both nodes may respond for one more lease. This is the hard limit.

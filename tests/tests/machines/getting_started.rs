@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, Machines, until};
 
 use super::{DEFAULT_TIMEOUT, boot_bare, package};
 
-pub const TESTS: &[Test<Machines>] = &[("getting_started_works", getting_started_works)];
+pub const TESTS: &[Test<Machines>] = &[gate("getting_started_works", getting_started_works)];
 
 const PAGE: &str = include_str!("../../../docs/getting-started.md");
 /// The page says to repeat a command with this comment until its output has the text that follows.

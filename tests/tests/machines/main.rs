@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         return main_suite;
     };
     let upgrade = suite::run(
-        || release_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
+        move || release_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
         release_upgrade::TESTS,
     );
     suite::all([main_suite, upgrade])

@@ -3,21 +3,25 @@
 //! package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, until};
 
 use super::inventory::Inventory;
 use super::{DEFAULT_TIMEOUT, Fixture, firewall, install};
 
-pub const TO_SKEP: &[Test<Fixture>] = &[(
+pub const TO_SKEP: &[Test<Fixture>] = &[slow(
     "installation_leaves_dockers_own_swarm_alone",
     installation_leaves_dockers_own_swarm_alone,
 )];
 
 pub const BACK: &[Test<Fixture>] = &[
-    ("a_purge_leaves_nothing_behind", a_purge_leaves_nothing_behind),
-    ("dockers_own_swarm_works_again", dockers_own_swarm_works_again),
+    slow("a_purge_leaves_nothing_behind", a_purge_leaves_nothing_behind)
+        .after("the_vagrant_scripts_make_a_swarm")
+        .destructive(),
+    slow("dockers_own_swarm_works_again", dockers_own_swarm_works_again)
+        .after("a_purge_leaves_nothing_behind")
+        .destructive(),
 ];
 
 /// The page that users follow.

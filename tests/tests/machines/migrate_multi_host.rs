@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Reply;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::until;
 
 use self::swarm::Side;
@@ -22,30 +22,33 @@ pub use self::swarm::{Swarm, allow_ssh, with_diagnostics};
 use crate::{DEFAULT_TIMEOUT, PRUNE};
 
 const TESTS: &[Test<Swarm>] = &[
-    ("three_hosts_migrate_under_load", |swarm| {
+    slow("three_hosts_migrate_under_load", |swarm| {
         swarm.with_diagnostics(under_requests)
-    }),
-    ("three_hosts_roll_back_with_their_changes", |swarm| {
+    })
+    .destructive(),
+    slow("three_hosts_roll_back_with_their_changes", |swarm| {
         swarm.with_diagnostics(roll_back_with_changes)
-    }),
-    ("three_hosts_resume_or_roll_back_after_power_cuts", |swarm| {
+    })
+    .after("three_hosts_migrate_under_load"),
+    slow("three_hosts_resume_or_roll_back_after_power_cuts", |swarm| {
         swarm.with_diagnostics(with_power_cuts)
     }),
 ];
 
 const LONG_TESTS: &[Test<Swarm>] = &[
-    ("three_hosts_regain_dockers_majority", |swarm| {
+    slow("three_hosts_regain_dockers_majority", |swarm| {
         swarm.with_diagnostics(with_lost_majority)
     }),
-    ("three_hosts_resume_after_every_cut", |swarm| {
+    slow("three_hosts_resume_after_every_cut", |swarm| {
         swarm.with_diagnostics(resume_after_every_cut)
     }),
-    ("three_hosts_roll_back_from_every_step", |swarm| {
+    slow("three_hosts_roll_back_from_every_step", |swarm| {
         swarm.with_diagnostics(roll_back_from_every_step)
     }),
-    ("three_hosts_migrate_and_roll_back_with_autolock", |swarm| {
+    slow("three_hosts_migrate_and_roll_back_with_autolock", |swarm| {
         swarm.with_diagnostics(with_autolock)
-    }),
+    })
+    .destructive(),
 ];
 
 pub fn tests() -> Vec<Test<Swarm>> {
@@ -149,7 +152,6 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     Ok(())
 }
 
-/// Follows [`under_requests`].
 fn roll_back_with_changes(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     first.sh(&format!(
@@ -267,7 +269,7 @@ fn roll_back_from_every_step(swarm: &Swarm) -> Result<()> {
         .try_for_each(|one| cut(swarm, RUN, &[*one]).and_then(|()| undo(swarm)))
 }
 
-/// Runs last, because the swarm stays locked.
+/// The swarm stays locked.
 fn with_autolock(swarm: &Swarm) -> Result<()> {
     let lock = "docker swarm update --autolock >/dev/null; docker swarm unlock-key --quiet >/root/unlock-key";
     swarm.first().sh(lock)?;

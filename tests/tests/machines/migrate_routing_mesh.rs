@@ -14,13 +14,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::{Reply, unix_ms};
 use skep_tests::machines::{Machine, Machines};
-use skep_tests::suite::{self, Test};
+use skep_tests::suite::{self, Test, slow};
 use skep_tests::wait::every;
 
 use crate::migrate_multi_host::{allow_ssh, with_diagnostics};
 use crate::{DEFAULT_TIMEOUT, boot, install};
 
-const TESTS: &[Test<Machines>] = &[(
+const TESTS: &[Test<Machines>] = &[slow(
     "migration_loses_no_more_than_a_drain_in_dockers_mesh",
     |machines| with_diagnostics(machines, || compare(machines)),
 )];

@@ -6,12 +6,12 @@
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::machines::Machines;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, until};
 
 use super::{DEFAULT_TIMEOUT, PRUNE, apt_repository};
 
-pub const TESTS: &[Test<Machines>] = &[(
+pub const TESTS: &[Test<Machines>] = &[slow(
     "one_host_migrates_in_place_and_rolls_back",
     one_host_migrates_in_place_and_rolls_back,
 )];

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::client::{Background, count_by_host};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, until};
 
@@ -15,32 +15,38 @@ use super::migrate_by_hand::deploy_database;
 use super::{DEFAULT_TIMEOUT, Fixture, install, vagrant};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "the_doctor_opens_the_ports_that_firewalld_closes",
         the_doctor_opens_the_ports_that_firewalld_closes,
     ),
-    (
+    slow(
         "the_vagrant_scripts_make_a_swarm",
         the_vagrant_scripts_make_a_swarm,
-    ),
-    ("firewalld_lets_containers_out", firewalld_lets_containers_out),
-    (
+    )
+    .after_all(),
+    slow("firewalld_lets_containers_out", firewalld_lets_containers_out)
+        .after("the_vagrant_scripts_make_a_swarm"),
+    slow(
         "docker_and_skep_restarts_cause_no_downtime",
         docker_and_skep_restarts_cause_no_downtime,
-    ),
-    ("upgrades_cause_no_downtime", upgrades_cause_no_downtime),
-    (
+    )
+    .after("the_vagrant_scripts_make_a_swarm"),
+    slow("upgrades_cause_no_downtime", upgrades_cause_no_downtime).after("the_vagrant_scripts_make_a_swarm"),
+    slow(
         "a_finished_upgrade_cannot_be_undone",
         a_finished_upgrade_cannot_be_undone,
-    ),
-    (
+    )
+    .after("upgrades_cause_no_downtime"),
+    slow(
         "machines_come_back_after_reboot_and_power_cut",
         machines_come_back_after_reboot_and_power_cut,
-    ),
-    (
+    )
+    .after("the_vagrant_scripts_make_a_swarm"),
+    slow(
         "skep_is_small_on_a_small_machine",
         skep_is_small_on_a_small_machine,
-    ),
+    )
+    .after("the_vagrant_scripts_make_a_swarm"),
 ];
 
 const INTERVAL: Duration = Duration::from_millis(20);

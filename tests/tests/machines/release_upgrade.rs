@@ -7,13 +7,13 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use skep_tests::machines::Machines;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, Docker};
 
 use super::operations::{make_swarm, under_load, wait_for_level, wait_until_all_nodes_respond};
 use super::{DEFAULT_TIMEOUT, Fixture, install};
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[slow(
     "the_previous_release_is_upgraded",
     the_previous_release_is_upgraded,
 )];

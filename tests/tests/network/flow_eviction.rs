@@ -22,7 +22,7 @@ pub fn full_flow_table_evicts_and_is_reported(fixture: &Fixture) -> Result<()> {
     let value = format!("{}1 1 {}255 255 255 127 {}", zeros(36), zeros(6), zeros(8));
     let line =
         format!(r#""map update pinned FLOWS key {key} value {value}\n", n / 65536, n / 256 % 256, n % 256"#);
-    // Earlier tests have left some flows.
+    // Earlier tests may have left some flows.
     let lines = format!("awk 'BEGIN {{ for (n = 0; n < {LIMIT} - 500; n++) printf {line} }}'");
     fixture.sh(&format!(
         "cd /sys/fs/bpf/skep/v* && {lines} | bpftool batch file -"

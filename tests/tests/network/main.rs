@@ -14,7 +14,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::{suite, until};
+use skep_tests::suite::{self, gate};
+use skep_tests::until;
 
 use encrypted::encrypted_network_leaks_no_cleartext;
 use fixture::{Fixture, inside, start};
@@ -45,69 +46,69 @@ fn main() -> ExitCode {
     suite::run(
         Fixture::make,
         &[
-            (
+            gate(
                 "every_nft_version_accepts_the_rules",
                 every_nft_version_accepts_the_rules,
             ),
-            ("node_interfaces_are_created", node_interfaces_are_created),
-            (
+            gate("node_interfaces_are_created", node_interfaces_are_created),
+            gate(
                 "docker_creates_endpoints_with_allocated_addresses",
                 docker_creates_endpoints_with_allocated_addresses,
             ),
-            ("non_swarm_requests_are_refused", non_swarm_requests_are_refused),
-            (
+            gate("non_swarm_requests_are_refused", non_swarm_requests_are_refused),
+            gate(
                 "subnet_conflict_names_the_bridge",
                 subnet_conflict_names_the_bridge,
             ),
-            ("published_ports_are_guarded", published_ports_are_guarded),
-            (
+            gate("published_ports_are_guarded", published_ports_are_guarded),
+            gate(
                 "traffic_passes_dockers_forward_policy",
                 traffic_passes_dockers_forward_policy,
             ),
-            ("containers_have_egress_and_dns", containers_have_egress_and_dns),
-            (
+            gate("containers_have_egress_and_dns", containers_have_egress_and_dns),
+            gate(
                 "traffic_passes_firewall_without_dockers_chain",
                 traffic_passes_firewall_without_dockers_chain,
             ),
-            (
+            gate(
                 "containers_reach_each_other_and_vips",
                 containers_reach_each_other_and_vips,
             ),
-            (
+            gate(
                 "encrypted_network_leaks_no_cleartext",
                 encrypted_network_leaks_no_cleartext,
             ),
-            (
+            gate(
                 "published_ports_respond_on_every_node",
                 published_ports_respond_on_every_node,
             ),
-            (
+            gate(
                 "ten_thousand_ports_follow_their_task",
                 ports::ten_thousand_ports_follow_their_task,
             ),
-            ("the_resolver_has_only_dns", ports::the_resolver_has_only_dns),
-            (
+            gate("the_resolver_has_only_dns", ports::the_resolver_has_only_dns),
+            gate(
                 "published_port_does_not_capture_egress_replies",
                 published_port_does_not_capture_egress_replies,
             ),
-            (
+            gate(
                 "floating_ip_is_only_on_the_active_node",
                 floating_ip_is_only_on_the_active_node,
             ),
-            (
+            gate(
                 "docker_run_publishes_on_an_overlay",
                 docker_run_publishes_on_an_overlay,
             ),
-            ("endpoints_outlive_the_agent", endpoints_outlive_the_agent),
-            (
+            gate("endpoints_outlive_the_agent", endpoints_outlive_the_agent),
+            gate(
                 "full_flow_table_evicts_and_is_reported",
                 full_flow_table_evicts_and_is_reported,
             ),
-            (
+            gate(
                 "dns_cleanup_tolerates_unmounted_namespace",
                 dns_cleanup_tolerates_unmounted_namespace,
             ),
-            ("leaving_removes_everything", leaving_removes_everything),
+            gate("leaving_removes_everything", leaving_removes_everything).destructive(),
         ],
     )
 }
@@ -187,6 +188,7 @@ fn docker_creates_endpoints_with_allocated_addresses(fixture: &Fixture) -> Resul
 }
 
 fn non_swarm_requests_are_refused(fixture: &Fixture) -> Result<()> {
+    fixture.request("create-local app")?;
     let refused = fixture.node().docker(&[
         "run",
         "--rm",
@@ -306,6 +308,7 @@ fn containers_have_egress_and_dns(fixture: &Fixture) -> Result<()> {
 /// After Docker is switched to nftables, iptables keeps its policy, but has no chain for other programs'
 /// rules.
 fn traffic_passes_firewall_without_dockers_chain(fixture: &Fixture) -> Result<()> {
+    fixture.request("create-local app")?;
     fixture.run("app", "10.0.1.10", "first")?;
     let own = |chain: &str| {
         Ok::<_, anyhow::Error>(
@@ -437,6 +440,7 @@ fn docker_run_publishes_on_an_overlay(fixture: &Fixture) -> Result<()> {
 }
 
 fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
+    fixture.request("create-local app")?;
     fixture.run("app", "10.0.1.11", "second")?;
     let before = fixture.sh("ip -o link show group 29547")?;
     fixture.restart(&[])?;
@@ -457,6 +461,7 @@ fn dns_cleanup_tolerates_unmounted_namespace(_: &Fixture) -> Result<()> {
 }
 
 fn leaving_removes_everything(fixture: &Fixture) -> Result<()> {
+    fixture.request("create-local app")?;
     fixture.request("stop remove")?;
     let left = fixture.sh("ip -o link; nft list tables; iptables -S DOCKER-USER")?;
     ensure!(!left.contains("skep"), "{left}");

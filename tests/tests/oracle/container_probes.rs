@@ -34,11 +34,15 @@ struct Container<'a> {
 /// Joins the second node, and starts a name server and a web server outside the swarm.
 pub fn set_up(cluster: &Cluster) -> Result<[Background; 2]> {
     let manager = cluster.node(1);
-    let token = manager.docker_ok(&["swarm", "join-token", "--quiet", "worker"])?;
     let address = format!("{}:2377", manager.address());
-    cluster
-        .node(2)
-        .docker_ok(&["swarm", "join", "--token", &token, &address])?;
+    // An earlier script may have begun to rotate the root certificate. The end of that changes the token.
+    until("the join of the second node", TIMEOUT, || {
+        let token = manager.docker_ok(&["swarm", "join-token", "--quiet", "worker"])?;
+        cluster
+            .node(2)
+            .docker_ok(&["swarm", "join", "--token", &token, &address])
+            .map(Some)
+    })?;
     swarm::wait_for_nodes(manager, 2, TIMEOUT)?;
     let outside = network::OUTSIDE_ADDRESS.to_string();
     Ok([

@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
-use skep_tests::{images, suite, testbox};
+use skep_tests::suite::{self, Test, gate, slow};
+use skep_tests::{images, testbox};
 
 use compare::Difference;
 use known_differences::KnownDifferences;
@@ -195,35 +196,31 @@ fn read(file: &str) -> Result<String> {
 }
 
 fn main() -> ExitCode {
-    let tests: &[suite::Test<Fixture>] = &[
+    let tests: &[Test<Fixture>] = &[
         // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their
         // service.
-        ("tasks", |fixture| fixture.script("tasks")),
-        ("services", |fixture| fixture.script("services")),
-        ("service_options", |fixture| fixture.script("options")),
-        ("changes", |fixture| fixture.script("changes")),
-        ("modes", |fixture| fixture.script("modes")),
-        ("updates", |fixture| fixture.script("updates")),
-        ("networks", |fixture| fixture.script("networks")),
-        ("nodes", |fixture| fixture.script("nodes")),
-        ("swarm", |fixture| fixture.script("swarm")),
-        ("secrets_and_configs", |fixture| fixture.script("data")),
-        ("payloads", |fixture| fixture.script("payloads")),
-        ("bad_input", |fixture| fixture.script("bad")),
-        ("tools", |fixture| fixture.script("tools")),
-        ("node_networks", |fixture| fixture.script("node_networks")),
-        ("stack_commands", |fixture| fixture.script("stack")),
-        ("stacks", stacks::all),
-        ("inside_containers", inside_containers),
-        ("the_lists_are_up_to_date", lists),
-        ("fuzz", fuzz::run),
-        ("schemathesis", fuzz::schemathesis),
+        gate("tasks", |fixture| fixture.script("tasks")),
+        gate("services", |fixture| fixture.script("services")),
+        gate("service_options", |fixture| fixture.script("options")),
+        gate("changes", |fixture| fixture.script("changes")),
+        gate("modes", |fixture| fixture.script("modes")),
+        gate("updates", |fixture| fixture.script("updates")),
+        gate("networks", |fixture| fixture.script("networks")),
+        gate("nodes", |fixture| fixture.script("nodes")),
+        gate("swarm", |fixture| fixture.script("swarm")),
+        gate("secrets_and_configs", |fixture| fixture.script("data")),
+        gate("payloads", |fixture| fixture.script("payloads")),
+        gate("bad_input", |fixture| fixture.script("bad")),
+        gate("tools", |fixture| fixture.script("tools")),
+        gate("node_networks", |fixture| fixture.script("node_networks")),
+        gate("stack_commands", |fixture| fixture.script("stack")),
+        gate("stacks", stacks::all),
+        gate("inside_containers", inside_containers),
+        gate("the_lists_are_up_to_date", lists).after_all(),
+        slow("fuzz", fuzz::run),
+        slow("schemathesis", fuzz::schemathesis),
     ];
-    suite::run_with_reset(
-        Fixture::build,
-        |fixture| fixture.both(Side::clean).map(|_| ()),
-        tests,
-    )
+    suite::run(Fixture::build, tests)
 }
 
 /// The only script that runs on two nodes.
@@ -236,7 +233,7 @@ fn inside_containers(fixture: &Fixture) -> Result<()> {
     fixture.both(Side::clean).map(drop)
 }
 
-/// Checks that every line of the list was used, and that no step got lost. Must run after all scripts.
+/// Checks that every line of the list was used, and that no step got lost.
 fn lists(fixture: &Fixture) -> Result<()> {
     if bless() {
         fixture.write_list()?;
@@ -248,10 +245,6 @@ fn lists(fixture: &Fixture) -> Result<()> {
         "differences.txt: these explain nothing (any more):\n{}",
         unused.join("\n")
     );
-    let filtered = std::env::args().skip(1).any(|word| !word.starts_with('-'));
-    if filtered {
-        return Ok(());
-    }
     let unknown = fixture.known.unknown(&done);
     ensure!(unknown.is_empty(), "not built, but in no script: {unknown:?}");
     ensure!(done.len() >= MIN_STEPS, "{} steps only", done.len());

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::node::COMMAND_TIMEOUT;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Output, Reply, command, images, swarm, target_dir, until, workspace};
 
 use super::updates::wait_for_status;
 use super::{DEFAULT_TIMEOUT, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("compose_specs_match_docker_stack", specs_match_docker_stack),
-    (
+    gate("compose_specs_match_docker_stack", specs_match_docker_stack),
+    slow(
         "compose_reports_all_errors_and_changes_nothing",
         reports_all_errors_and_changes_nothing,
     ),
-    (
+    slow(
         "compose_deploys_the_example_and_fails_no_request",
         deploys_the_example_and_fails_no_request,
     ),

@@ -9,19 +9,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_service_changes_while_it_runs", a_service_changes_while_it_runs),
-    (
+    gate("a_service_changes_while_it_runs", a_service_changes_while_it_runs),
+    slow(
         "each_tick_runs_once_despite_leader_failures",
         each_tick_runs_once_despite_leader_failures,
     ),
-    ("a_pending_task_is_explained", a_pending_task_is_explained),
+    slow("a_pending_task_is_explained", a_pending_task_is_explained),
 ];
 
 /// The seconds between two runs. This is longer than a swarm stays without a leader.

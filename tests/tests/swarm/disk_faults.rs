@@ -4,26 +4,26 @@
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::small_disk::on_a_small_disk;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "worker_with_unwritable_disk_gets_no_tasks",
         worker_with_unwritable_disk_gets_no_tasks,
     ),
-    (
+    slow(
         "manager_with_full_disk_waits_for_space",
         manager_with_full_disk_waits_for_space,
     ),
-    (
+    slow(
         "a_manager_with_damaged_caches_loses_nothing",
         a_manager_with_damaged_caches_loses_nothing,
     ),
-    (
+    slow(
         "a_node_without_docker_gets_no_tasks",
         a_node_without_docker_gets_no_tasks,
     ),

@@ -5,13 +5,13 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{network, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("containers_resolve_all_names", containers_resolve_all_names)];
+pub const TESTS: &[Test<Fixture>] = &[gate("containers_resolve_all_names", containers_resolve_all_names)];
 
 /// Plain containers are on this node.
 const NODE: usize = 2;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use skep_tests::sniffer::Sniffer;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, SessionKind, client, until};
 
@@ -17,11 +17,11 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "encrypted_network_leaks_no_cleartext",
         encrypted_network_leaks_no_cleartext,
     ),
-    (
+    slow(
         "always_encrypted_swarm_leaks_no_cleartext",
         always_encrypted_swarm_leaks_no_cleartext,
     ),

@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{swarm, until};
 
 use super::{DEFAULT_TIMEOUT, Fixture};
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[slow(
     "an_exported_stack_changes_nothing",
     an_exported_stack_changes_nothing,
 )];

@@ -1,14 +1,11 @@
-//! The swarm of three managers that these tests share. Has helpers to create and remove services, and to
-//! repair the swarm after a failure.
+//! The swarm of three managers that these tests share. Has helpers to create and remove services.
 
-use anyhow::{Context, Result, bail, ensure};
-use skep_tests::suite::Test;
+use anyhow::{Context, Result, ensure};
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{Cluster, Node, until};
+use skep_tests::{Cluster, Node};
 
-use super::DEFAULT_TIMEOUT;
-
-pub const TESTS: &[Test<Fixture>] = &[("a_service_comes_and_goes", a_service_comes_and_goes)];
+pub const TESTS: &[Test<Fixture>] = &[gate("a_service_comes_and_goes", a_service_comes_and_goes)];
 
 /// Three managers.
 pub struct Fixture {
@@ -45,45 +42,6 @@ impl Fixture {
     /// Removes the services and waits until none of their containers is left.
     pub fn remove(&self, services: &[&str]) -> Result<()> {
         swarm::remove(&self.cluster, services)
-    }
-
-    /// Resets the swarm after a failed test: every node is alive and active, and no service exists.
-    pub fn reset(&self) -> Result<()> {
-        for node in &self.cluster.nodes {
-            if !node.is_alive() {
-                node.revive()?;
-            } else if node.agent().is_err() {
-                node.start_agent()?;
-            }
-        }
-        swarm::wait_for_nodes(self.node(1), self.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
-        for node in &self.cluster.nodes {
-            self.docker(&["node", "update", "--availability", "active", node.name()])?;
-            self.docker(&["node", "promote", node.name()])?;
-        }
-        self.node(1).skep(&["swarm", "encrypt", "asked"])?;
-        self.node(1).skep(&["cron", "off"])?;
-        self.node(1).skep(&["metrics", "off"])?;
-        let ingress = self.docker(&["network", "ls", "--format", "{{.Name}}"])?;
-        if !ingress.lines().any(|name| name == "ingress") {
-            self.docker(&["network", "create", "--driver", "overlay", "--ingress", "ingress"])?;
-        }
-        let services = self.docker(&["service", "ls", "--quiet"])?;
-        let services: Vec<&str> = services.lines().collect();
-        if !services.is_empty() {
-            self.docker(&[&["service", "rm"], &services[..]].concat())?;
-        }
-        until("removal of all tasks", DEFAULT_TIMEOUT, || {
-            for node in &self.cluster.nodes {
-                let left =
-                    node.docker_ok(&["ps", "--quiet", "--filter", "label=com.docker.swarm.task.id"])?;
-                if !left.is_empty() {
-                    bail!("{}: {left}", node.name());
-                }
-            }
-            Ok(Some(()))
-        })?;
-        Ok(())
     }
 }
 

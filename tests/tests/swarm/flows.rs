@@ -3,14 +3,14 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::flows::{FlowStream, is_watched};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("flows_are_reported", flows_are_reported)];
+pub const TESTS: &[Test<Fixture>] = &[gate("flows_are_reported", flows_are_reported)];
 
 const PORT: u16 = 8074;
 /// No client has such an address.

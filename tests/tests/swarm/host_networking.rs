@@ -5,32 +5,32 @@ mod routers;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::{ServerInfo, replies};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, Output, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("host_servers_see_containers_on_gwbridge", |fixture| {
+    slow("host_servers_see_containers_on_gwbridge", |fixture| {
         with_overlay(fixture, servers)
     }),
-    ("host_bridge_networks_are_isolated", |fixture| {
+    slow("host_bridge_networks_are_isolated", |fixture| {
         with_overlay(fixture, bridges)
     }),
-    ("host_ports_have_one_owner", |fixture| {
+    gate("host_ports_have_one_owner", |fixture| {
         with_overlay(fixture, ports::have_one_owner)
     }),
-    ("host_ports_are_chosen_and_shown", |fixture| {
+    slow("host_ports_are_chosen_and_shown", |fixture| {
         with_overlay(fixture, ports::are_chosen_and_shown)
     }),
-    ("host_ports_serve_allowed_ipv6_clients", |fixture| {
+    gate("host_ports_serve_allowed_ipv6_clients", |fixture| {
         with_overlay(fixture, ports::serve_allowed_ipv6_clients)
     }),
-    ("host_bridge_keeps_the_default_route", |fixture| {
+    slow("host_bridge_keeps_the_default_route", |fixture| {
         with_overlay(fixture, ports::stay_on_the_bridge)
     }),
-    ("a_container_routes_for_listed_networks", |fixture| {
+    slow("a_container_routes_for_listed_networks", |fixture| {
         with_overlay(fixture, routers::route_for_listed_networks)
     }),
 ];

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_tests::flows::FlowStream;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
@@ -16,8 +16,8 @@ use super::flows::wait_for_flow;
 use super::networks::remove_ingress;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_network_has_both_families", a_network_has_both_families),
-    ("published_ports_respond_on_ipv6", published_ports_respond_on_ipv6),
+    gate("a_network_has_both_families", a_network_has_both_families),
+    slow("published_ports_respond_on_ipv6", published_ports_respond_on_ipv6),
 ];
 
 /// Servers that listen on IPv6, too.

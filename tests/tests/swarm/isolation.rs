@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("networks_do_not_see_each_other", networks_do_not_see_each_other)];
+pub const TESTS: &[Test<Fixture>] =
+    &[gate("networks_do_not_see_each_other", networks_do_not_see_each_other).destructive()];
 
 /// Name, subnet without its last number, options.
 const NETWORKS: [(&str, &str, &[&str]); 3] = [

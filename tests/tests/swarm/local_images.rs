@@ -4,7 +4,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::TaskContainer;
 use skep_tests::{Node, command, http, swarm, until};
 
@@ -12,11 +12,11 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "a_local_image_rolls_out_and_back",
         a_local_image_rolls_out_and_back,
     ),
-    (
+    slow(
         "a_failed_transfer_of_a_local_image_stops_no_task",
         a_failed_transfer_of_a_local_image_stops_no_task,
     ),

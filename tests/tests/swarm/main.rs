@@ -57,7 +57,6 @@ fn main() -> ExitCode {
         flows::TESTS,
         host_networking::TESTS,
         ipv6::TESTS,
-        isolation::TESTS,
         registry::TESTS,
         local_images::TESTS,
         encryption::TESTS,
@@ -72,7 +71,9 @@ fn main() -> ExitCode {
         roles_and_tokens::TESTS,
         node_rejoin::TESTS,
         disk_faults::TESTS,
+        // This test deletes Docker's firewall rules. It is last, so that one swarm serves all tests.
+        isolation::TESTS,
     ]
     .concat();
-    suite::run_with_reset(Fixture::build, Fixture::reset, &tests)
+    suite::run(Fixture::build, &tests)
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Output, client, command, until};
 
@@ -15,26 +15,26 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("several_subnets_are_one_network", several_subnets_are_one_network),
-    ("network_options_and_removal", network_options_and_removal),
-    (
+    gate("several_subnets_are_one_network", several_subnets_are_one_network),
+    slow("network_options_and_removal", network_options_and_removal),
+    slow(
         "subnets_leave_local_networks_alone",
         subnets_leave_local_networks_alone,
     ),
-    ("the_ingress_network_is_replaced", the_ingress_network_is_replaced),
-    (
+    slow("the_ingress_network_is_replaced", the_ingress_network_is_replaced),
+    slow(
         "networks_of_a_running_service_change",
         networks_of_a_running_service_change,
     ),
-    (
+    slow(
         "services_use_node_local_networks",
         services_use_node_local_networks,
     ),
-    (
+    slow(
         "a_task_is_in_the_lan_and_on_an_overlay",
         a_task_is_in_the_lan_and_on_an_overlay,
     ),
-    (
+    slow(
         "only_tasks_with_a_firewall_are_tracked",
         only_tasks_with_a_firewall_are_tracked,
     ),
@@ -170,7 +170,11 @@ fn network_options_and_removal(fixture: &Fixture) -> Result<()> {
 /// A new network must not get a subnet that a node uses locally.
 fn subnets_leave_local_networks_alone(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(2);
-    node.docker_ok(&["network", "create", "--subnet", "10.0.0.0/17", "lan"])?;
+    // The node may still have a network that an earlier test has removed.
+    until("a local network", DEFAULT_TIMEOUT, || {
+        node.docker_ok(&["network", "create", "--subnet", "10.0.0.0/17", "lan"])
+            .map(Some)
+    })?;
     until("a subnet beside the local one", DEFAULT_TIMEOUT, || {
         create(fixture, "beside", &[])?;
         let format = "{{(index .IPAM.Config 0).Subnet}}";

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "node_rejoins_with_new_id_after_leave",
         node_rejoins_with_new_id_after_leave,
     ),
-    (
+    slow(
         "node_rejoins_with_new_id_after_wipe",
         node_rejoins_with_new_id_after_wipe,
     ),
-    ("worker_survives_address_change", worker_survives_address_change),
+    slow("worker_survives_address_change", worker_survives_address_change),
 ];
 
 const PORT: &str = "8124";

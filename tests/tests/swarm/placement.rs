@@ -6,30 +6,30 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("constraints_and_their_errors", constraints_and_their_errors),
-    (
+    gate("constraints_and_their_errors", constraints_and_their_errors),
+    slow(
         "a_node_is_described_as_swarm_does",
         a_node_is_described_as_swarm_does,
     ),
-    ("generic_resources_and_limits", generic_resources_and_limits),
-    (
+    slow("generic_resources_and_limits", generic_resources_and_limits),
+    slow(
         "host_ports_and_reservations_run_out",
         host_ports_and_reservations_run_out,
     ),
-    (
+    slow(
         "tasks_leave_a_node_that_no_longer_fits",
         tasks_leave_a_node_that_no_longer_fits,
     ),
-    ("binpack_fills_a_node_up", binpack_fills_a_node_up),
-    ("service_is_rebalanced", service_is_rebalanced),
-    (
+    slow("binpack_fills_a_node_up", binpack_fills_a_node_up),
+    slow("service_is_rebalanced", service_is_rebalanced),
+    slow(
         "task_stays_with_its_data_or_reports_why",
         task_stays_with_its_data_or_reports_why,
     ),

@@ -6,13 +6,16 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use skep_tests::registry::Registry;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Output, command, http, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("credentials_reach_pulling_nodes", credentials_reach_pulling_nodes)];
+pub const TESTS: &[Test<Fixture>] = &[slow(
+    "credentials_reach_pulling_nodes",
+    credentials_reach_pulling_nodes,
+)];
 
 /// Base64 of `shop:correct-horse`.
 const RIGHT: &str = "c2hvcDpjb3JyZWN0LWhvcnNl";

@@ -3,24 +3,24 @@
 //! `skep swarm token`.
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "a_manager_is_demoted_and_promoted_while_its_task_runs",
         a_manager_is_demoted_and_promoted_while_its_task_runs,
     ),
-    (
+    slow(
         "settings_of_the_swarm_are_updated",
         settings_of_the_swarm_are_updated,
     ),
-    ("join_tokens_rotate", join_tokens_rotate),
-    ("join_tokens_expire", join_tokens_expire),
-    (
+    slow("join_tokens_rotate", join_tokens_rotate),
+    slow("join_tokens_expire", join_tokens_expire),
+    slow(
         "root_ca_rotation_reaches_every_node",
         root_ca_rotation_reaches_every_node,
     ),

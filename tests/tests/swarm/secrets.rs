@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, until};
 
@@ -13,15 +13,15 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "secrets_and_configs_are_files_in_memory",
         secrets_and_configs_are_files_in_memory,
     ),
-    (
+    slow(
         "templates_are_expanded_for_each_task",
         templates_are_expanded_for_each_task,
     ),
-    (
+    slow(
         "a_stack_brings_its_secrets_and_configs",
         a_stack_brings_its_secrets_and_configs,
     ),
@@ -56,7 +56,7 @@ fn kept(node: &Node) -> Result<String> {
     node.exec(&["find", "/run/skep/tasks", "-type", "f"])?.ok()
 }
 
-fn wait_until_nothing_is_kept(fixture: &Fixture) -> Result<()> {
+pub fn wait_until_nothing_is_kept(fixture: &Fixture) -> Result<()> {
     let (_, took) = until("end of all files in memory", DEFAULT_TIMEOUT, || {
         for node in &fixture.cluster.nodes {
             let left = node.exec(&["sh", "-c", "ls /run/skep/tasks 2>/dev/null"])?.stdout;

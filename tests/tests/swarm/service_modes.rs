@@ -2,24 +2,24 @@
 //! tasks.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "a_global_service_is_on_every_node",
         a_global_service_is_on_every_node,
     ),
-    (
+    slow(
         "a_global_service_is_updated_on_every_node",
         a_global_service_is_updated_on_every_node,
     ),
-    ("jobs_run_to_completion", jobs_run_to_completion),
-    ("jobs_retry_up_to_max_attempts", jobs_retry_up_to_max_attempts),
-    ("task_exit_messages_match_swarm", task_exit_messages_match_swarm),
+    gate("jobs_run_to_completion", jobs_run_to_completion),
+    slow("jobs_retry_up_to_max_attempts", jobs_retry_up_to_max_attempts),
+    slow("task_exit_messages_match_swarm", task_exit_messages_match_swarm),
 ];
 
 /// A service by name, its options, its program, and how its task ends: desired state, state, error.

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{http, until};
 
@@ -12,14 +12,14 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("devices_reach_a_task", devices_reach_a_task),
-    (
+    slow("devices_reach_a_task", devices_reach_a_task),
+    gate(
         "container_matches_service_options",
         container_matches_service_options,
     ),
-    ("api_only_options_are_applied", api_only_options_are_applied),
-    ("unsupported_options_are_refused", unsupported_options_are_refused),
-    ("invalid_mounts_fail_the_task", invalid_mounts_fail_the_task),
+    slow("api_only_options_are_applied", api_only_options_are_applied),
+    slow("unsupported_options_are_refused", unsupported_options_are_refused),
+    slow("invalid_mounts_fail_the_task", invalid_mounts_fail_the_task),
 ];
 
 fn inside(fixture: &Fixture, task: &TaskContainer, script: &str) -> Result<String> {

@@ -3,27 +3,27 @@
 //! for requests during an update.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "failed_update_pauses_or_rolls_back",
         failed_update_pauses_or_rolls_back,
     ),
-    ("a_rollback_and_a_forced_update", a_rollback_and_a_forced_update),
-    (
+    slow("a_rollback_and_a_forced_update", a_rollback_and_a_forced_update),
+    slow(
         "an_update_that_finds_no_node_is_stopped",
         an_update_that_finds_no_node_is_stopped,
     ),
-    (
+    slow(
         "only_healthy_tasks_run_and_are_found",
         only_healthy_tasks_run_and_are_found,
     ),
-    (
+    slow(
         "managers_know_that_a_task_is_unhealthy_before_it_ends",
         unhealthy_before_the_end,
     ),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::client::Background;
 use skep_tests::session::SessionKind;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Reply, swarm, until};
 
 use super::fixture::Fixture;
@@ -15,20 +15,20 @@ use super::updates::{create, wait_for_status};
 use super::{DEFAULT_TIMEOUT, secrets};
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    gate(
         "an_update_with_a_health_check_fails_no_request",
         an_update_with_a_health_check_fails_no_request,
     ),
-    (
+    slow(
         "new_task_gets_traffic_once_it_listens",
         new_task_gets_traffic_once_it_listens,
     ),
-    (
+    slow(
         "a_secret_is_rotated_and_no_request_fails",
         a_secret_is_rotated_and_no_request_fails,
     ),
-    ("a_drain_fails_no_request", a_drain_fails_no_request),
-    (
+    slow("a_drain_fails_no_request", a_drain_fails_no_request),
+    slow(
         "a_stop_waits_for_the_connections",
         a_stop_waits_for_the_connections,
     ),
@@ -210,7 +210,7 @@ fn a_secret_is_rotated_and_no_request_fails(fixture: &Fixture) -> Result<()> {
     fixture.docker(&["secret", "rm", "key.1"])?;
     remove(fixture, "beside")?;
     fixture.docker(&["secret", "rm", "key.2"])?;
-    Ok(())
+    secrets::wait_until_nothing_is_kept(fixture)
 }
 
 /// The service has one replica, and its replacement needs time until it responds.

@@ -8,13 +8,13 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("data_moves_with_its_task", data_moves_with_its_task)];
+pub const TESTS: &[Test<Fixture>] = &[slow("data_moves_with_its_task", data_moves_with_its_task)];
 
 const BIND_DIR: &str = "/srv/moved/files";
 /// Appends the next number to a file in the volume and in the directory, and ends only between two numbers.

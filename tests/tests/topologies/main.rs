@@ -12,20 +12,20 @@ mod table;
 
 use std::process::ExitCode;
 
-use skep_tests::suite::{self, Test};
+use skep_tests::suite::{self, Test, gate, slow};
 
 const TESTS: &[Test<()>] = &[
-    ("dual_stack", |()| dual_stack::run()),
-    ("flat", |()| checks::run(&table::FLAT)),
-    ("routed", |()| checks::run(&table::ROUTED)),
-    ("nat", |()| checks::run(&table::NAT)),
-    ("vpn", |()| checks::run(&table::VPN)),
-    ("bridge", |()| checks::run(&table::BRIDGE)),
-    ("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
-    ("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
-    ("one_host_on_loopback", |()| loopback::one_host_on_loopback()),
+    slow("dual_stack", |()| dual_stack::run()),
+    gate("flat", |()| checks::run(&table::FLAT)),
+    slow("routed", |()| checks::run(&table::ROUTED)),
+    slow("nat", |()| checks::run(&table::NAT)),
+    slow("vpn", |()| checks::run(&table::VPN)),
+    slow("bridge", |()| checks::run(&table::BRIDGE)),
+    slow("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
+    slow("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
+    slow("one_host_on_loopback", |()| loopback::one_host_on_loopback()),
 ];
 
 fn main() -> ExitCode {
-    suite::run(|| Ok(()), TESTS)
+    suite::run_without_fixture(TESTS)
 }

@@ -5,16 +5,16 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_tests::acme::{AcmeEndpoints, AcmeServer};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_certificate_is_ordered", a_certificate_is_ordered),
-    ("an_order_outlives_its_leader", an_order_outlives_its_leader),
-    (
+    gate("a_certificate_is_ordered", a_certificate_is_ordered),
+    slow("an_order_outlives_its_leader", an_order_outlives_its_leader),
+    slow(
         "a_wildcard_is_ordered_through_dns",
         a_wildcard_is_ordered_through_dns,
     ),

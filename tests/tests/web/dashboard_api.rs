@@ -6,13 +6,16 @@ use std::fs::{self, File};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Node, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("the_dashboard_follows_the_swarm", the_dashboard_follows_the_swarm)];
+pub const TESTS: &[Test<Fixture>] = &[gate(
+    "the_dashboard_follows_the_swarm",
+    the_dashboard_follows_the_swarm,
+)];
 
 const PAGE: &str = "https://localhost:2378";
 

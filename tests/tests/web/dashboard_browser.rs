@@ -3,13 +3,13 @@
 
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{swarm, tools, until, workspace};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("a_browser_scales_a_service", a_browser_scales_a_service)];
+pub const TESTS: &[Test<Fixture>] = &[slow("a_browser_scales_a_service", a_browser_scales_a_service)];
 
 fn a_browser_scales_a_service(fixture: &Fixture) -> Result<()> {
     tools::require()?;

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, client, command, swarm, target_dir, until, workspace};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("the_examples_work_unchanged", the_examples_work_unchanged)];
+pub const TESTS: &[Test<Fixture>] = &[slow("the_examples_work_unchanged", the_examples_work_unchanged)];
 
 struct Example {
     file: &'static str,

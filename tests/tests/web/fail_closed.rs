@@ -2,21 +2,21 @@
 //! protected.
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("a_wrong_label_fails_closed", a_wrong_label_fails_closed),
-    ("an_invalid_rule_fails_closed", an_invalid_rule_fails_closed),
-    (
+    gate("a_wrong_label_fails_closed", a_wrong_label_fails_closed),
+    gate("an_invalid_rule_fails_closed", an_invalid_rule_fails_closed),
+    slow(
         "a_removed_auth_service_fails_closed",
         a_removed_auth_service_fails_closed,
     ),
-    ("hostname_is_scoped_to_its_stack", hostname_is_scoped_to_its_stack),
-    ("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
+    slow("hostname_is_scoped_to_its_stack", hostname_is_scoped_to_its_stack),
+    slow("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
 ];
 
 const CREATE: &str = "service create --detach --no-resolve-image";

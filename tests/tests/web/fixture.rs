@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Fixture>] = &[("disabled_gateway_cleans_up", disabled_gateway_cleans_up)];
+pub const TESTS: &[Test<Fixture>] =
+    &[gate("disabled_gateway_cleans_up", disabled_gateway_cleans_up).destructive()];
 
 /// Three managers with a gateway on each.
 pub struct Fixture {
@@ -154,17 +155,6 @@ impl Fixture {
             parts.push(format!("dropped on {}:\n{drops}", node.name()));
         }
         parts.join("\n")
-    }
-
-    /// Resets the swarm after a failed test, so that only the gateway is left.
-    pub fn reset(&self) -> Result<()> {
-        let services = self.docker(&["service", "ls", "--format", "{{.Name}}"])?;
-        let services = services.split_whitespace().filter(|name| *name != "skep-gateway");
-        let services: Vec<&str> = services.collect();
-        if !services.is_empty() {
-            self.remove(&services)?;
-        }
-        self.node(1).skep(&["gateway", "on"]).map(drop)
     }
 }
 

@@ -1,13 +1,13 @@
 //! Tests the gateway behind HAProxy, which names the client with the PROXY protocol.
 
 use anyhow::{Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[slow(
     "haproxy_passes_the_client_address",
     haproxy_passes_the_client_address,
 )];

@@ -1,7 +1,8 @@
 //! Tests the HTTP gateway on a swarm of three nodes, with the stock docker CLI and curl. This file sets the
 //! order of the tests, and each topic has its own file.
 //!
-//! The tests share the swarm. They print timings, but fail only if a guarantee is broken.
+//! The tests share the swarm, so each test must remove its services. The tests print timings, but fail only
+//! if a guarantee is broken.
 
 mod certificates;
 mod dashboard_api;
@@ -42,5 +43,5 @@ fn main() -> ExitCode {
         fixture::TESTS,
     ]
     .concat();
-    suite::run_with_reset(Fixture::build, Fixture::reset, &tests)
+    suite::run(Fixture::build, &tests)
 }

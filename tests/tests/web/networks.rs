@@ -2,13 +2,13 @@
 //! encrypted. The gateway must not prevent the removal of these networks.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[gate(
     "gateway_joins_and_leaves_networks",
     gateway_joins_and_leaves_networks,
 )];

@@ -6,14 +6,14 @@ use nix::sys::signal::Signal;
 use skep_tests::client::Reply;
 use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[gate(
     "network_policy_cannot_be_bypassed",
     network_policy_cannot_be_bypassed,
 )];

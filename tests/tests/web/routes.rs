@@ -3,21 +3,21 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("every_node_serves_a_route", every_node_serves_a_route),
-    ("a_task_sees_the_client", a_task_sees_the_client),
-    ("each_node_counts_requests", each_node_counts_requests),
-    (
+    gate("every_node_serves_a_route", every_node_serves_a_route),
+    gate("a_task_sees_the_client", a_task_sees_the_client),
+    slow("each_node_counts_requests", each_node_counts_requests),
+    slow(
         "only_labelled_services_are_exposed",
         only_labelled_services_are_exposed,
     ),
-    ("gateway_ports_are_reserved", gateway_ports_are_reserved),
+    gate("gateway_ports_are_reserved", gateway_ports_are_reserved),
 ];
 
 const SHOP: &[&str] = &[
@@ -51,7 +51,7 @@ fn every_node_serves_a_route(fixture: &Fixture) -> Result<()> {
         .node(3)
         .skep(&["gateway", "test", "https://shop.example.com/"])?;
     ensure!(tried.matches("task ").count() == 2, "{tried}");
-    Ok(())
+    fixture.remove(&["shop"])
 }
 
 fn each_node_counts_requests(fixture: &Fixture) -> Result<()> {
@@ -80,6 +80,8 @@ fn each_node_counts_requests(fixture: &Fixture) -> Result<()> {
 }
 
 fn a_task_sees_the_client(fixture: &Fixture) -> Result<()> {
+    fixture.create("shop", 1, SHOP, &[])?;
+    fixture.wait_for("https://shop.example.com/", 200)?;
     let client = fixture.cluster.client.address();
     let forged = [
         "-H",

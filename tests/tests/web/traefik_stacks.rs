@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[slow(
     "stacks_for_traefik_work_unchanged",
     stacks_for_traefik_work_unchanged,
 )];

@@ -8,28 +8,28 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Reply, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    (
+    slow(
         "a_rate_limit_counts_once_for_all_nodes",
         a_rate_limit_counts_once_for_all_nodes,
     ),
-    ("an_update_fails_no_request", an_update_fails_no_request),
-    (
+    slow("an_update_fails_no_request", an_update_fails_no_request),
+    gate(
         "a_worker_that_dies_is_replaced_at_once",
         a_worker_that_dies_is_replaced_at_once,
     ),
-    ("gateway_update_fails_no_request", gateway_update_fails_no_request),
-    (
+    slow("gateway_update_fails_no_request", gateway_update_fails_no_request),
+    slow(
         "ports_move_between_service_and_gateway",
         ports_move_between_service_and_gateway,
     ),
-    ("gateway_runs_without_the_agent", gateway_runs_without_the_agent),
+    gate("gateway_runs_without_the_agent", gateway_runs_without_the_agent),
 ];
 
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -39,6 +39,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const LABELS: &[&str] = &["skep.http.port=80", "skep.http.routers.web.rule=PathPrefix(`/`)"];
 
 /// Sends a hundred requests per second through the second node while `change` runs. Returns the replies.
+///
+/// Creates the service `web` if it is missing. Each test must remove it, because its route matches every
+/// host.
 fn under_load(fixture: &Fixture, change: impl FnOnce() -> Result<()>) -> Result<Vec<Reply>> {
     let url = format!("http://{}/sleep/50", fixture.node(2).address());
     if !fixture
@@ -111,7 +114,7 @@ fn a_rate_limit_counts_once_for_all_nodes(fixture: &Fixture) -> Result<()> {
     }
     fixture.spread(true)?;
     ensure!(passed == 3, "{passed} requests passed a limit of 3");
-    fixture.remove(&["login"])
+    fixture.remove(&["login", "web"])
 }
 
 fn an_update_fails_no_request(fixture: &Fixture) -> Result<()> {
@@ -122,7 +125,7 @@ fn an_update_fails_no_request(fixture: &Fixture) -> Result<()> {
     check(fixture, &replies)?;
     let last = replies.last().context("no reply")?.server_info()?;
     ensure!(last.task == "new", "{last:?}");
-    Ok(())
+    fixture.remove(&["web"])
 }
 
 /// The first process keeps the sockets, so connections wait for the next worker. Only requests under way are
@@ -152,7 +155,7 @@ fn a_worker_that_dies_is_replaced_at_once(fixture: &Fixture) -> Result<()> {
         swarm::containers(&fixture.cluster, "skep-gateway")? == gateways,
         "a container of the gateway was replaced"
     );
-    Ok(())
+    fixture.remove(&["web"])
 }
 
 fn gateway_update_fails_no_request(fixture: &Fixture) -> Result<()> {
@@ -168,7 +171,7 @@ fn gateway_update_fails_no_request(fixture: &Fixture) -> Result<()> {
         let is_new = after.len() == 3 && after.iter().all(|task| !before.contains(task));
         Ok(is_new.then_some(()))
     })?;
-    Ok(())
+    fixture.remove(&["web"])
 }
 
 /// Moves the ports from another service to the gateway and back, with the commands in
@@ -210,7 +213,7 @@ fn ports_move_between_service_and_gateway(fixture: &Fixture) -> Result<()> {
             replies.last()
         );
     }
-    fixture.remove(&["old"])?;
+    fixture.remove(&["old", "web"])?;
     skep(&["on"]).map(drop)
 }
 

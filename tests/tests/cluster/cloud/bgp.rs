@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{swarm, until};
 
 use super::fixture::Cloud;
 use crate::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Cloud>] = &[("cloud_bgp_route_follows_the_node", route_follows_the_node)];
+pub const TESTS: &[Test<Cloud>] = &[slow("cloud_bgp_route_follows_the_node", route_follows_the_node)];
 
 const ANYCAST: &str = "192.0.2.179";
 /// Takes a directory, a name and the configuration.

@@ -5,22 +5,22 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use skep_tests::session::Sessions;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{SessionKind, wait};
 
 use super::fixture::{Cloud, FLOATING_IP};
 use crate::DEFAULT_TIMEOUT;
 
-/// The last test kills a node.
 pub const TESTS: &[Test<Cloud>] = &[
-    (
+    slow(
         "cloud_hooks_assign_addresses_and_report_errors",
         hooks_assign_addresses_and_report_errors,
     ),
-    (
+    slow(
         "cloud_floating_ip_moves_despite_the_provider",
         floating_ip_moves_despite_the_provider,
-    ),
+    )
+    .destructive(),
 ];
 
 fn hooks_assign_addresses_and_report_errors(cloud: &Cloud) -> Result<()> {

@@ -7,7 +7,8 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::{Cluster, Node, suite, swarm, wait};
+use skep_tests::suite::{Test, slow};
+use skep_tests::{Cluster, Node, swarm, wait};
 
 use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, wait_for_text};
 
@@ -16,8 +17,8 @@ const FILE: &str = "/var/lib/docker/volumes/data/_data/file";
 const MOUNT_DISKS: &str = "cd /var/lib/docker; mkdir skep-copies; cp -a volumes /run/volumes
     for folder in skep-copies volumes; do mount -t tmpfs -o size=1g tmpfs $folder; done; cp -a /run/volumes/. volumes";
 
-pub fn tests() -> Vec<suite::Test<()>> {
-    let test: suite::Test<()> = ("full_disks_of_standby_and_source_lose_nothing", |()| full_disks());
+pub fn tests() -> Vec<Test<()>> {
+    let test: Test<()> = slow("full_disks_of_standby_and_source_lose_nothing", |()| full_disks());
     Vec::from_iter(std::env::var_os("SKEP_COPY_FAULTS").map(|_| test))
 }
 

@@ -6,11 +6,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::{Cluster, Node, suite, swarm, wait};
+use skep_tests::suite::{Test, slow};
+use skep_tests::{Cluster, Node, swarm, wait};
 
 use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
 
-pub const TESTS: &[suite::Test<()>] = &[("tasks_start_on_the_newest_data_or_wait", |()| run())];
+pub const TESTS: &[Test<()>] = &[slow("tasks_start_on_the_newest_data_or_wait", |()| run())];
 
 struct Fixture {
     cluster: Cluster,

@@ -3,18 +3,18 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{http, swarm, until};
 
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("responses_match_the_api_version", versions),
-    ("filters_match_moby", filters),
-    ("every_manager_streams_swarm_events", events),
-    ("info_describes_the_swarm", info),
-    ("stale_version_is_refused_with_swarm_error", stale),
+    gate("responses_match_the_api_version", versions),
+    slow("filters_match_moby", filters),
+    slow("every_manager_streams_swarm_events", events),
+    gate("info_describes_the_swarm", info),
+    slow("stale_version_is_refused_with_swarm_error", stale),
 ];
 
 fn versions(fixture: &Fixture) -> Result<()> {

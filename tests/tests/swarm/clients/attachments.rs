@@ -3,12 +3,12 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{http, swarm};
 
 use crate::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
+pub const TESTS: &[Test<Fixture>] = &[slow("quick_requests_see_the_attachments_of_earlier_ones", quick)];
 
 fn quick(fixture: &Fixture) -> Result<()> {
     for node in &fixture.cluster.nodes {

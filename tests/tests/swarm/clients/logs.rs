@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, http, swarm, until};
 
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("logs_come_from_every_node_to_every_manager", logs_of_all_nodes),
-    ("logs_are_followed_into_new_tasks", logs_are_followed),
-    (
+    gate("logs_come_from_every_node_to_every_manager", logs_of_all_nodes),
+    slow("logs_are_followed_into_new_tasks", logs_are_followed),
+    slow(
         "logs_are_followed_through_crashes_and_updates",
         logs_are_followed_through_crashes_and_updates,
     ),
-    ("logs_of_a_terminal_are_raw", logs_of_a_terminal),
-    ("logs_report_unavailable_node", logs_report_unavailable_node),
-    ("logs_stay_while_the_task_is_in_the_history", logs_of_ended_tasks),
-    ("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
+    slow("logs_of_a_terminal_are_raw", logs_of_a_terminal),
+    slow("logs_report_unavailable_node", logs_report_unavailable_node),
+    slow("logs_stay_while_the_task_is_in_the_history", logs_of_ended_tasks),
+    slow("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
 ];
 
 /// `sleep` ignores SIGTERM when it is a container's first process. Without this option, stopping its task
@@ -255,6 +255,7 @@ fn logs_are_followed_through_crashes_and_updates(fixture: &Fixture) -> Result<()
         print_line(fixture, "lasting", &line)?;
         expect_line(&followers[..1], &line)?;
     }
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
     fixture.remove(&["lasting"])
 }
 

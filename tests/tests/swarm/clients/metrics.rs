@@ -5,14 +5,14 @@
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Background;
 use skep_tests::prometheus::{self, Sources};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::TaskContainer;
 use skep_tests::{Node, until, workspace};
 
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
+pub const TESTS: &[Test<Fixture>] = &[slow("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
 
 const PROMETHEUS: &str = "http://127.0.0.1:19091";
 /// The metrics for events that do not happen in this swarm.

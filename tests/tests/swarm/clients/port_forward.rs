@@ -4,11 +4,11 @@
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
 use skep_tests::client::{Background, count_by_host, replies};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 
 use crate::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("port_forward_reaches_any_task", ports)];
+pub const TESTS: &[Test<Fixture>] = &[slow("port_forward_reaches_any_task", ports)];
 
 /// A server that responds only after the client has half-closed its connection.
 const CAPITALS: &str = "nc -ll -p 7000 -e tr a-z A-Z";

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, until};
 
@@ -14,23 +14,17 @@ use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("task_commands_work_from_every_manager", same_from_every_manager),
-    ("large_transfers_to_and_from_remote_task", large_transfers),
-    ("remote_tasks_can_be_stopped_but_not_removed", ended),
-    ("plain_containers_are_found_on_their_own_node_only", plain),
-    ("volumes_and_stats_of_all_nodes_are_shown", volumes_and_stats),
+    slow("task_commands_work_from_every_manager", same_from_every_manager),
+    slow("large_transfers_to_and_from_remote_task", large_transfers),
+    slow("remote_tasks_can_be_stopped_but_not_removed", ended),
+    slow("plain_containers_are_found_on_their_own_node_only", plain),
+    slow("volumes_and_stats_of_all_nodes_are_shown", volumes_and_stats),
 ];
 
 /// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of
 /// `web.1`.
 fn set_up(fixture: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
-    // A test that failed leaves it behind.
-    if fixture
-        .docker(&["network", "ls", "--quiet", "--filter", "name=inner"])?
-        .is_empty()
-    {
-        fixture.docker(&["network", "create", "--driver", "overlay", "inner"])?;
-    }
+    fixture.docker(&["network", "create", "--driver", "overlay", "inner"])?;
     let options = [
         "--replicas",
         "3",

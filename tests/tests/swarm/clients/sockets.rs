@@ -6,13 +6,13 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("mounted_docker_socket_serves_the_swarm_api", mounted_socket),
-    ("builds_copies_and_attached_streams_pass_through", streams),
+    gate("mounted_docker_socket_serves_the_swarm_api", mounted_socket),
+    slow("builds_copies_and_attached_streams_pass_through", streams),
 ];
 
 /// `docker ARGUMENTS` with an input.

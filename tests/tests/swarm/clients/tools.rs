@@ -15,18 +15,18 @@ use bollard::query_parameters::{
     InspectServiceOptions, ListNodesOptions, ListServicesOptionsBuilder, ListTasksOptionsBuilder,
     UpdateServiceOptionsBuilder,
 };
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Node, command, tools, until, workspace};
 
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
-    ("the_python_sdk_runs_a_service", python),
-    ("dockerode_runs_a_service", dockerode),
-    ("bollard_runs_a_service", bollard_runs_a_service),
-    ("ansible_changes_nothing_the_second_time", ansible),
-    ("prometheus_finds_nodes_services_and_tasks", prometheus),
+    gate("the_python_sdk_runs_a_service", python),
+    slow("dockerode_runs_a_service", dockerode),
+    slow("bollard_runs_a_service", bollard_runs_a_service),
+    slow("ansible_changes_nothing_the_second_time", ansible),
+    slow("prometheus_finds_nodes_services_and_tasks", prometheus),
 ];
 
 const TOOL_TIMEOUT: Duration = Duration::from_secs(180);
