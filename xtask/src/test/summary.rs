@@ -46,9 +46,10 @@ impl Summary {
         Ok(())
     }
 
-    fn slowest(&self) -> Vec<(&str, Duration)> {
+    fn slowest(&self) -> Vec<(String, Duration)> {
         let passed = self.events.iter().filter_map(|event| match event {
-            Event::Passed { name, duration } => Some((name.as_str(), *duration)),
+            Event::Passed { name, duration } => Some((name.clone(), *duration)),
+            Event::Built { test, duration } => Some((format!("the fixture of {test}"), *duration)),
             _ => None,
         });
         let mut passed: Vec<_> = passed.collect();
@@ -75,7 +76,7 @@ impl fmt::Display for Summary {
         }
         for event in &self.events {
             match event {
-                Event::Passed { .. } => {}
+                Event::Built { .. } | Event::Passed { .. } => {}
                 Event::Skipped { name, reason } => writeln!(f, "{name:<9} skipped  {reason}")?,
                 Event::Failed { name, error } => {
                     writeln!(f, "test {name} ... FAILED")?;
