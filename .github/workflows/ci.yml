@@ -1,4 +1,4 @@
-# Runs lint and all tests, and builds the package for arm64. The release workflow calls this one, too.
+# Runs the gate, and builds the package for arm64. The nightly and the release workflow call this one for all tests.
 name: CI
 
 on:
@@ -6,18 +6,23 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      all:
+        description: Run all tests instead of the gate
+        type: boolean
+        default: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:
@@ -38,11 +43,11 @@ jobs:
       # The tests make namespaces and cgroups, and load eBPF programs. Their Docker Engines keep data in /var/lib, which must not be
       # an overlay.
       - name: Lint and test
-        run: docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" skep-build .ci/run
+        run: docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" skep-build .ci/run ${{ inputs.all && '--all' || '' }}
 
   arm64:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:

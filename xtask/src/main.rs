@@ -62,7 +62,8 @@ enum Command {
     Package(package::Options),
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
     Release(release::Options),
-    /// Runs the unit tests, the eBPF tests and the main paths on a cluster; with --all, every test.
+    /// Runs the unit tests, the eBPF tests and the main paths on a cluster; with --gate, the tests of
+    /// CI; with --all, every test.
     Test(test::Options),
     /// Runs the eBPF and node tests and a single-node swarm on Debian's cloud kernel in a virtual machine.
     Vm(vm::Options),

@@ -7,6 +7,7 @@ mod layer;
 mod requirement;
 mod runner;
 mod search;
+mod slow;
 mod smoke;
 mod summary;
 
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use skep_tests::machines::rootfs;
+use skep_tests::suite::Selection;
 use skep_tests::suite::report::{self, Event};
 
 use self::layer::{Layer, MEASURING, STAGES};
@@ -33,9 +35,18 @@ pub struct Options {
     /// Runs these layers instead of unit, ebpf and basics. A named layer is never skipped.
     #[arg(value_enum)]
     layers: Vec<Layer>,
+    /// Runs every kind of test in its essential form, as `.ci/run` does. With layers, only in those.
+    #[arg(long, group = "tier")]
+    gate: bool,
+    /// Runs the tests that --gate leaves out. With layers, only in those.
+    #[arg(long, group = "tier")]
+    slow: bool,
     /// Runs all tests, and fails if one cannot run on this machine.
-    #[arg(long, conflicts_with = "layers")]
+    #[arg(long, group = "tier", conflicts_with = "layers")]
     all: bool,
+    /// Gives each cluster test a new cluster, to find tests that depend on others.
+    #[arg(long)]
+    alone: bool,
     /// Tests a release build of the agent.
     #[arg(long)]
     release: bool,
@@ -50,13 +61,26 @@ pub struct Options {
 }
 
 impl Options {
+    fn has_tier(&self) -> bool {
+        self.gate || self.slow || self.all
+    }
+
+    fn selection(&self) -> Selection {
+        match self {
+            Options { gate: true, .. } => Selection::Gate,
+            Options { slow: true, .. } => Selection::Slow,
+            _ if self.is_default_size() => Selection::Basic,
+            _ => Selection::All,
+        }
+    }
+
     fn is_default_size(&self) -> bool {
-        !self.all && self.layers.is_empty()
+        !self.has_tier() && self.layers.is_empty()
     }
 
     fn layers(&self) -> Vec<Layer> {
         match self.layers[..] {
-            [] if self.all => Layer::all(),
+            [] if self.has_tier() => Layer::all(),
             [] => Layer::DEFAULT.into(),
             _ => self.layers.clone(),
         }
@@ -81,11 +105,11 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(topic) = topic {
         return run_search(topic, layers[0], options);
     }
-    build(&layers, options.release)?;
+    build(&layers, options)?;
     if options.no_run {
         return Ok(());
     }
-    let runner = runner(&layers, options.release)?;
+    let runner = runner(&layers, options)?;
     for stage in STAGES {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
@@ -97,9 +121,9 @@ pub fn run(options: &Options) -> Result<()> {
     summary.events.extend(report::read(&runner.report)?);
     print!("{summary}");
     if options.is_default_size() {
-        println!("\n`cargo xtask test --all` also runs the other layers.");
+        println!("\n`cargo xtask test --all` also runs the other layers, and the slow tests.");
     }
-    summary.check(!options.all)
+    summary.check(!options.has_tier())
 }
 
 /// Removes the layers that this machine cannot run, and installs what the others need. Returns a summary with
@@ -159,7 +183,7 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
 }
 
 /// Builds all layers at once, because most layers alone would keep only one core busy.
-fn build(layers: &[Layer], release: bool) -> Result<()> {
+fn build(layers: &[Layer], options: &Options) -> Result<()> {
     prebuild::stop()?;
     let targets = layer::targets(layers);
     let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
@@ -173,9 +197,9 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
         _ => build_agent::with_testbox(|| step::run_parallel(vec![Box::new(compile), Box::new(make_tree)])),
     })?;
     if layers.iter().any(|layer| layer.has_nodes()) {
-        build_agent::run(release)?;
+        build_agent::run(options.release)?;
     }
-    if layers.contains(&Layer::Smoke) {
+    if layers.contains(&Layer::Smoke) && !options.gate {
         // A compiler beside the tests would make them time out.
         for program in [bench::scale::PROGRAM, bench::gateway::PINGORA_PEER] {
             build_agent::tool(program, false)?;
@@ -185,9 +209,11 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
 }
 
 /// Starts an empty report, and makes the packages if a layer installs them.
-fn runner(layers: &[Layer], release: bool) -> Result<Runner> {
+fn runner(layers: &[Layer], options: &Options) -> Result<Runner> {
     let mut runner = Runner {
-        agent: build_agent::binary(release),
+        agent: build_agent::binary(options.release),
+        selection: options.selection(),
+        is_alone: options.alone,
         released: None,
         report: skep_tests::target_dir().join("test-report.jsonl"),
     };
@@ -196,6 +222,8 @@ fn runner(layers: &[Layer], release: bool) -> Result<Runner> {
         step::timed("make two packages", || {
             package::build_upgrade_packages(&runner.agent)
         })?;
+    }
+    if layers.contains(&Layer::Machines) && !options.gate {
         step::timed("make a repository", || {
             test_key::make_repository(&package::current_package())
         })?;

@@ -15,7 +15,7 @@ pub struct RepoState {
     pub head: String,
     /// The commit of the version's tag, if that tag exists.
     pub tagged: Option<String>,
-    /// Whether `.ci/run` has passed with exactly the checked-out files.
+    /// Whether `.ci/run --all` has passed with exactly the checked-out files.
     pub ci_passed: bool,
     /// The version in `Cargo.toml`.
     pub manifest_version: Version,
@@ -66,7 +66,7 @@ fn check_new_release(version: Version, state: &RepoState) -> Vec<String> {
         reasons.push(error.to_string());
     }
     if !state.ci_passed {
-        reasons.push("the tests have not passed with this commit: run .ci/run".to_string());
+        reasons.push("not all tests have passed with this commit: run .ci/run --all".to_string());
     }
     reasons
 }
@@ -128,7 +128,7 @@ mod tests {
         for reason in [
             "receives no mail",
             "notes.txt",
-            "run .ci/run",
+            "run .ci/run --all",
             "higher version 0.3.0",
             "is empty",
         ] {

@@ -1,7 +1,7 @@
 //! Assigns the test targets to layers, and says what each layer needs and when it runs.
 
 use clap::ValueEnum;
-use skep_tests::{engine, suite};
+use skep_tests::engine;
 
 use super::requirement::{BPF, CGROUPS, LINKS, LOOP_DEVICES, NAMESPACES, NFTABLES, Requirement};
 use crate::setup::Purpose;
@@ -191,7 +191,6 @@ impl Layer {
     /// Returns the default values of environment variables for the layer's tests.
     pub fn environment(self) -> &'static [(&'static str, &'static str)] {
         match self {
-            Layer::Basics => &[(suite::SELECTION_VAR, "basic")],
             Layer::Cluster | Layer::Swarm | Layer::Web | Layer::Topologies => &[(engine::VARIABLE, "newest")],
             _ => &[],
         }

@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::report;
+use skep_tests::suite::{self, Selection, report};
 
 use super::layer::{Job, Layer};
-use super::smoke;
 use super::summary::Outcome;
+use super::{slow, smoke};
 use crate::release::test_key;
 use crate::{package, step};
 
@@ -21,6 +21,9 @@ const UNIT_TESTS_PER_CORE: usize = 2;
 pub struct Runner {
     /// The program that nodes run.
     pub agent: PathBuf,
+    pub selection: Selection,
+    /// Whether each test of a suite gets a new fixture.
+    pub is_alone: bool,
     /// The package of the previous release, if there is one.
     pub released: Option<PathBuf>,
     /// The file to which suites append their results.
@@ -100,6 +103,7 @@ impl Runner {
         let nextest = |options: &[&str]| {
             let mut command = step::cargo(&["nextest", "run", "--locked", "--workspace"]);
             command.args(job.targets()).args(options);
+            command.args(slow::nextest_arguments(self.selection));
             command
         };
         Ok(match job {
@@ -113,14 +117,20 @@ impl Runner {
             }
             Job::Isolated(names) => vec![(names.join(", "), nextest(&[]))],
             Job::Suite(name) => vec![(name.into(), cargo_test(&job.targets()))],
-            Job::Smoke => smoke::commands(&self.agent)?,
+            Job::Smoke => smoke::commands(&self.agent, self.selection)?,
         })
     }
 
     fn set_environment(&self, layer: Layer, command: &mut Command) {
+        let selection = match layer {
+            Layer::Basics => Selection::Basic,
+            _ => self.selection,
+        };
         let defaults = layer.environment().iter().copied();
         command
             .envs(defaults.filter(|(name, _)| std::env::var_os(name).is_none()))
+            .env(suite::SELECTION_VAR, format!("{selection:?}").to_lowercase())
+            .env(suite::ALONE_VAR, self.is_alone.to_string())
             .env(report::PATH, &self.report);
         if layer.has_nodes() {
             command

@@ -6,12 +6,16 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
+use skep_tests::suite::Selection;
 
 use crate::bench::command::Benchmark;
 use crate::demo;
 
-/// Returns the name and the command of each smoke run.
-pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
+/// The smoke runs of the gate.
+const GATE: [&str; 2] = ["demo", "bench net"];
+
+/// Returns the name and the command of each selected smoke run.
+pub fn commands(agent: &Path, selection: Selection) -> Result<Vec<(String, Command)>> {
     let demos = demo::Scenario::value_variants()
         .iter()
         .filter_map(ValueEnum::to_possible_value);
@@ -24,6 +28,11 @@ pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
             .get_subcommands()
             .map(|bench| format!("bench {}", bench.get_name())),
     );
+    names.retain(|name| match selection {
+        Selection::All => true,
+        Selection::Slow => !GATE.contains(&name.as_str()),
+        Selection::Basic | Selection::Gate => GATE.contains(&name.as_str()),
+    });
     let xtask = std::env::args_os().next().context("xtask has no name")?;
     let command = |name: String| {
         let mut command = Command::new(&xtask);
@@ -35,4 +44,22 @@ pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
         (name, command)
     };
     Ok(names.into_iter().map(command).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_run_is_either_in_the_gate_or_slow() {
+        let names = |selection| {
+            let commands = commands(Path::new("skep"), selection).unwrap();
+            Vec::from_iter(commands.into_iter().map(|(name, _)| name))
+        };
+        assert_eq!(names(Selection::Gate), GATE);
+        assert_eq!(
+            names(Selection::Slow).len() + GATE.len(),
+            names(Selection::All).len()
+        );
+    }
 }

@@ -1,0 +1,50 @@
+# Runs what the gate leaves out: all tests, each cluster test alone, and the searches with new seeds. See docs/contributing/testing.md.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  all:
+    uses: ./.github/workflows/ci.yml
+    with:
+      all: true
+
+  more:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: simulation
+            arguments: simulation --minutes 60 --seed $SEED
+          - name: volume model
+            arguments: properties --part volume_model --minutes 60 --seed $SEED
+          - name: properties
+            arguments: properties --minutes 60 --seed $SEED
+          # The time counts for each crate with fuzzers.
+          - name: fuzzers
+            arguments: fuzz --minutes 10 --seed $SEED
+          - name: each test alone
+            arguments: --alone node cluster swarm web topologies oracle ingress
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Make the Debian image
+        run: docker build --tag skep-build .github
+      - name: Write core dumps to files, as a test expects
+        run: sudo sysctl kernel.core_pattern=core
+      # No run gets through 100 million seeds, so each run has seeds of its own. A failure prints the command that repeats it.
+      - name: Test
+        run: |
+          export SEED=$((GITHUB_RUN_NUMBER * 100000000))
+          docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" skep-build \
+            cargo xtask test ${{ matrix.arguments }}
