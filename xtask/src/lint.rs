@@ -11,6 +11,8 @@ mod modules;
 mod required_crates;
 mod tidy;
 
+use std::process::Command;
+
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
@@ -62,7 +64,9 @@ fn clippy() -> Result<()> {
 }
 
 fn check_dependencies() -> Vec<Result<()>> {
-    let mut deny = step::cargo(&["deny", "--offline", "--log-level", "error", "check"]);
+    let mut deny = Command::new(setup::CARGO_DENY.path());
+    deny.current_dir(skep_tests::workspace());
+    deny.args(["--offline", "--log-level", "error", "check"]);
     deny.args(["bans", "licenses", "sources"]);
     vec![
         // `deny` reads the crates of every target, but a build fetches only those of the host.

@@ -15,11 +15,15 @@ const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 const COMPOSE: &str = "docker-compose=5.5";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
-pub const CARGO_DENY_VERSION: &str = "0.20.2";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
-const MDBOOK_VERSION: &str = "0.5.2";
-/// This directory ignores `CARGO_TARGET_DIR`, because CI runs lint with its own target directory.
-const MDBOOK_DIRECTORY: &str = "target/mdbook";
+pub const CARGO_DENY: LintTool = LintTool {
+    name: "cargo-deny",
+    version: "0.19.0",
+};
+pub const MDBOOK: LintTool = LintTool {
+    name: "mdbook",
+    version: "0.5.2",
+};
 
 /// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the
 /// linker's work anyway.
@@ -64,19 +68,36 @@ pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> 
     step::compile(&format!("build {name}"), &mut command)
 }
 
-/// Debian 12 has no mdBook. The download from conda-forge takes seconds, and a build takes minutes.
-pub fn install_mdbook() -> Result<()> {
-    let directory = workspace().join(MDBOOK_DIRECTORY).display().to_string();
-    if !in_path("micromamba") {
-        return install_crate("mdbook", MDBOOK_VERSION, &["--root", &directory]);
-    }
-    let package = format!("mdbook={MDBOOK_VERSION}");
-    step::run_quiet("download mdBook", &mut conda_forge(&directory, &package))
+/// A program that Debian 12 lacks, and that has the same name on conda-forge and on crates.io.
+pub struct LintTool {
+    name: &'static str,
+    version: &'static str,
 }
 
-/// The path of the program that [`install_mdbook`] installs.
-pub fn mdbook() -> PathBuf {
-    workspace().join(MDBOOK_DIRECTORY).join("bin/mdbook")
+impl LintTool {
+    /// Prefers conda-forge, because the download takes seconds and a build takes minutes.
+    pub fn install(&self) -> Result<()> {
+        let Self { name, version } = self;
+        let directory = self.directory().display().to_string();
+        if !in_path("micromamba") {
+            return install_crate(name, version, &["--root", &directory]);
+        }
+        let mut download = conda_forge(&directory, &format!("{name}={version}"));
+        step::run_quiet(&format!("download {name}"), &mut download)
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.directory().join("bin").join(self.name)
+    }
+
+    pub fn is_installed(&self) -> bool {
+        output(Command::new(self.path()).arg("--version")).is_some_and(|found| found.contains(self.version))
+    }
+
+    /// The directory ignores `CARGO_TARGET_DIR`, because CI runs lint with its own target directory.
+    fn directory(&self) -> PathBuf {
+        workspace().join("target").join(self.name)
+    }
 }
 
 pub fn install_arm64_library() -> Result<()> {
@@ -154,11 +175,6 @@ pub fn has_cargo_nextest() -> bool {
 pub fn has_cargo_deb() -> bool {
     output(Command::new("cargo-deb").arg("--version"))
         .is_some_and(|version| version.contains(CARGO_DEB_VERSION))
-}
-
-pub fn has_cargo_deny() -> bool {
-    output(Command::new("cargo-deny").arg("--version"))
-        .is_some_and(|version| version.contains(CARGO_DENY_VERSION))
 }
 
 pub fn has_static_busybox() -> bool {
