@@ -137,6 +137,8 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]
         .args(binaries.iter().flat_map(|binary| ["--bin", binary]))
         .args(["--target", TARGET, "--target-dir"])
         .arg(&target_dir)
+        // Only a build script uses this crate here, and optimizing it would take longer than the programs.
+        .args(["--config", "profile.release.package.serde_json.opt-level=0"])
         .env("RUSTC", &compiler.rustc)
         // Stable compilers need this to accept the unstable parts of the BPF target.
         .env("RUSTC_BOOTSTRAP", "1")
