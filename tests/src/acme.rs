@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -14,7 +14,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 
 use crate::runs::Process;
@@ -75,16 +74,15 @@ impl AcmeServer {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let dir = target_dir().join(format!("acme-{}-{number}", std::process::id()));
         fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
-        let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new([endpoints.address.to_string()])?.self_signed(&key)?;
         let mut server = AcmeServer {
             endpoints,
             dir,
-            roots: certificate.pem(),
+            roots: String::new(),
             programs: Vec::new(),
         };
-        let certificate = server.write("cert.pem", &server.roots)?;
-        let key = server.write("key.pem", &key.serialize_pem())?;
+        let (certificate, key) = (server.dir.join("cert.pem"), server.dir.join("key.pem"));
+        server.roots = self_signed(endpoints.address, &key)?;
+        server.write("cert.pem", &server.roots)?;
         let at = |port: u16| format!("{}:{port}", endpoints.address);
         let config = json!({"pebble": {
             "listenAddress": at(PORT),
@@ -225,4 +223,20 @@ impl Drop for AcmeServer {
             eprintln!("remove {}: {error}", self.dir.display());
         }
     }
+}
+
+/// Writes a new key to `key`, and returns a self-signed certificate for `address` as PEM. This uses openssl,
+/// because xtask links the harness and would otherwise compile a crypto library before its first step.
+fn self_signed(address: Ipv4Addr, key: &Path) -> Result<String> {
+    let mut openssl = Command::new("openssl");
+    // The default configuration makes a CA's certificate, which rustls does not accept from a server.
+    openssl.args(["req", "-x509", "-config", "/dev/null", "-noenc", "-days", "3650"]);
+    openssl.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]);
+    openssl.args([
+        "-subj",
+        "/CN=pebble",
+        "-addext",
+        &format!("subjectAltName=IP:{address}"),
+    ]);
+    Ok(command::run(openssl.arg("-keyout").arg(key), START_TIMEOUT)?.ok()? + "\n")
 }

@@ -245,10 +245,14 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Certificates,
-        name: "pebble and curl",
+        name: "pebble, openssl and curl",
         reason: "the ACME server that tests and a demo order certificates from, and a client",
-        source: Source::Packages(&["pebble", "curl"]),
-        is_installed: || in_path("pebble") && in_path("pebble-challtestsrv") && in_path("curl"),
+        source: Source::Packages(&["pebble", "openssl", "curl"]),
+        is_installed: || {
+            ["pebble", "pebble-challtestsrv", "openssl", "curl"]
+                .into_iter()
+                .all(in_path)
+        },
     },
     Prerequisite {
         purpose: Purpose::Tests,
