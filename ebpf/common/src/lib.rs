@@ -1,6 +1,6 @@
-//! Definitions that the eBPF programs and user space share. They include the layouts of the maps, a layout
-//! version, and a few functions that both sides must agree on ([`hash`], [`rendezvous_hash`],
-//! [`flow_state`]).
+//! Definitions that the eBPF programs and user space share. They include the list of [`maps`], the layouts
+//! of their entries, a layout version, and a few functions that both sides must agree on ([`hash`],
+//! [`rendezvous_hash`], [`flow_state`]).
 //!
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order
 //! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, so that the changed maps are pinned in a
@@ -15,6 +15,8 @@ mod flow_sample;
 pub mod flow_state;
 pub mod hash;
 mod host_sockets;
+pub mod map_spec;
+pub mod maps;
 mod mesh_header;
 mod policy;
 pub mod rendezvous_hash;

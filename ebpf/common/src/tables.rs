@@ -1,7 +1,6 @@
 //! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, floating IPs,
 //! published ports and allowed clients. Also limits the total number of tasks behind published ports.
-//! `ebpf/programs/src/bin/datapath/maps.rs` declares the maps, and `ebpf/loader/src/core/map_contents.rs`
-//! computes their contents.
+//! `maps.rs` declares the maps, and `ebpf/loader/src/core/map_contents.rs` computes their contents.
 
 use crate::Address;
 

@@ -1,4 +1,5 @@
-//! Map entries that describe the interfaces through which clients reach the node.
+//! Map entries that describe the interfaces through which clients reach the node, and the VXLAN packets that
+//! arrive on them.
 
 /// Uplink flag: packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
 pub const UPLINK_RAW_IP: u16 = 1;
@@ -21,6 +22,17 @@ pub struct UplinkValue {
     pub flags: u16,
     /// The bridge's MAC address. It is set only with [`UPLINK_BRIDGE_PORT`].
     pub bridge_mac: [u8; 6],
+}
+
+/// The value of `UNPACKED`: the outer header fields that `from_overlay` needs after decapsulation.
+#[derive(Debug, Clone, Copy)]
+#[repr(C)]
+pub struct OuterHeader {
+    /// 1 from the decapsulation until `from_overlay` has read the fields.
+    pub is_set: u32,
+    /// Outer source address, host order.
+    pub remote: u32,
+    pub vni: u32,
 }
 
 // SAFETY: the type is repr(C), Copy, made of integers, and has no padding.

@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use aya::Ebpf;
 use skep_common::{FileError, chain};
+use skep_ebpf_common::maps::FLOWS;
 use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 
 use crate::core::local_addresses::local_addresses;
@@ -41,7 +42,6 @@ use crate::core::slot_allocator::ArrayContents;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
-use crate::io::flows::ESTABLISHED;
 use crate::io::maps::{self, Maps};
 use crate::io::program_loader::{self, OBJECT, ObjectError, Program, Source};
 use crate::io::raw_map::RawMapError;
@@ -159,7 +159,7 @@ impl Datapath {
         bpffs::prepare(&pins)?;
         let older = bpffs::siblings(&pins)?;
         let previous = PreviousLayout::find(&older)?;
-        let is_new = previous.is_none() && !pins.join(ESTABLISHED).exists();
+        let is_new = previous.is_none() && !pins.join(FLOWS.name()).exists();
         let constants = constants(&config)?;
         maps::check(&pins)?;
         maps::share(&older, &pins)?;

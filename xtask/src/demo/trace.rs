@@ -142,15 +142,7 @@ fn load(pins: &Path, object: &Path) -> Result<Ebpf> {
         loader.map_pin_path(name, pins.join(name));
     }
     // Tables that only the node's own programs read.
-    for name in [
-        "ROWS",
-        "TASKS",
-        "HALF_OPEN",
-        "HALF_OPEN_UDP",
-        "HALF_OPEN_VIP",
-        "HALF_OPEN_BUSY",
-        "FRAGMENTS",
-    ] {
+    for name in ["ROWS", "TASKS", "FRAGMENTS"] {
         loader.map_max_entries(name, 1);
     }
     Ok(loader.load_file(object)?)

@@ -11,39 +11,15 @@ use skep_ebpf_common::{
     ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6,
     NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue,
     OWN_DEDICATED, OWN_INGRESS, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, RouterValue, RuleKey,
-    SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload,
+    SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
 use crate::core::uplink_map::uplinks;
 use crate::tables::{NetworkEntry, RouterEntry, Tables};
 
-/// Calls a macro with the field name, map name, key type and value type of each map. A map comes before the
-/// maps that refer to it.
-macro_rules! content_maps {
-    ($call:ident) => {
-        $call! {
-            nodes "NODES" u32 NodeValue;
-            peers "PEERS" Address u32;
-            node_addresses "NODE_ADDRESSES" Address u32;
-            networks "NETWORKS" u32 NetworkValue;
-            rules "RULES" RuleKey Ports;
-            workloads "WORKLOADS" EndpointKey Workload;
-            restricted_ports "RESTRICTED_PORTS" PublishedKey u32;
-            backends "BACKENDS" BackendKey BackendValue;
-            endpoints "ENDPOINTS" EndpointKey EndpointValue;
-            sources "SOURCES" SourceKey SourceValue;
-            host_aliases "HOST_ALIASES" u32 HostAliasValue;
-            routers "ROUTERS" EndpointKey RouterValue;
-            interfaces "INTERFACES" u32 InterfaceValue;
-            uplinks "UPLINKS" u32 UplinkValue;
-            own_addresses "OWN_ADDRESSES" Address OwnAddressValue;
-        }
-    };
-}
-pub(crate) use content_maps;
-
 macro_rules! contents {
-    ($($field:ident $name:literal $key:ident $value:ident;)+) => {
+    (synced { $($(#[$doc:meta])* $name:ident: HashMap<$key:ty, $value:ty>, $entries:expr, $field:ident;)+ }
+     $($other_maps:tt)+) => {
         /// The contents of all maps except the maps of published ports.
         #[derive(Debug, Clone, Default, PartialEq)]
         pub struct Contents {
@@ -51,7 +27,7 @@ macro_rules! contents {
         }
     };
 }
-content_maps!(contents);
+with_maps!(contents);
 
 /// Computes the desired contents of the maps. `actual` has the endpoints that are in the kernel now. `macs`
 /// has the MAC addresses of the floating IPs' interfaces.

@@ -1,6 +1,8 @@
 //! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number
 //! of flows. Also sizes the buffer for `skep flows`.
 
+use skep_ebpf_common::map_spec::Capacity;
+
 /// The kernel memory per slot of the table of established flows, in bytes. It includes a share of the
 /// half-open tables. For 131,072 flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are
 /// preallocated. The test `memory_per_flow_matches_estimate` checks this on the running kernel.
@@ -17,6 +19,18 @@ pub fn max_flows(memory: u64) -> u32 {
     fitting.clamp(MIN_FLOWS, MAX_FLOWS)
 }
 
+/// The size of a map on a node with this many established flows and CPUs.
+pub fn max_entries(capacity: Capacity, max_flows: u32, processors: usize) -> u32 {
+    match capacity {
+        Capacity::Fixed(entries) => entries,
+        Capacity::Flows => max_flows,
+        Capacity::Routes => max_routes(max_flows),
+        Capacity::HalfOpenTcp => half_open_flows(max_flows),
+        Capacity::HalfOpenOther => half_open_flows(max_flows / 2),
+        Capacity::Samples => sample_buffer_size(processors),
+    }
+}
+
 /// Size of the table of half-open TCP flows to published ports. The three other tables of half-open flows are
 /// half as large.
 pub fn half_open_flows(max_flows: u32) -> u32 {
@@ -27,14 +41,14 @@ pub fn half_open_flows(max_flows: u32) -> u32 {
 /// selects. Such a flow has up to five routes, on different nodes. Yet twice `max_flows` is enough for each
 /// node: most flows need routes only after a service has grown a lot, and the routes are then spread over
 /// many nodes.
-pub fn max_routes(max_flows: u32) -> u32 {
+fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
 /// The size of the ring buffer for `skep flows`, in bytes. It has space for the samples of about 100,000
 /// packets per second on each CPU. After each read by user space, the programs also report a burst of packets
 /// without sampling (`ebpf/programs/src/flow_sampler.rs`). The buffer has space for that burst too.
-pub fn sample_buffer_size(processors: usize) -> u32 {
+fn sample_buffer_size(processors: usize) -> u32 {
     const BYTES_PER_CPU: u32 = 1 << 14;
     let all = u32::try_from(processors)
         .unwrap_or(u32::MAX)

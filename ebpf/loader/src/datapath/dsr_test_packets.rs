@@ -2,12 +2,12 @@
 //! can use mode `dsr` on this network. `agent/network/src/floating_ip/core/dsr_check.rs` evaluates them.
 
 use aya::maps::{Map, MapData, MapError, Queue};
-use skep_ebpf_common::FOREIGN_LENGTH;
+use skep_ebpf_common::{FOREIGN_LENGTH, maps};
 
 use super::{Datapath, DatapathError};
 use crate::io::typed_map::MapsError;
 
-const MAP: &str = "FOREIGN";
+const MAP: &str = maps::FOREIGN.name();
 
 /// The queue of received datagrams that begin with [`skep_ebpf_common::FOREIGN_MAGIC`].
 pub struct ForeignPackets(Queue<MapData, [u8; FOREIGN_LENGTH]>);

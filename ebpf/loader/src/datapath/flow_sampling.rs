@@ -8,14 +8,13 @@ use std::sync::{Arc, Weak};
 use aya::Ebpf;
 use aya::maps::{Map, MapData, MapError, ProgramArray, RingBuf};
 use skep_common::chain;
+use skep_ebpf_common::maps::{SAMPLE_WINDOW, SAMPLES, WATCH};
 use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
 
 use super::{Datapath, DatapathError};
 use crate::io::program_loader;
 use crate::io::raw_map::from_bytes;
 use crate::io::typed_map::{ArrayMap, MapsError, TypedMap, is_absent};
-
-const WINDOW: &str = "SAMPLE_WINDOW";
 
 /// A sample of one connection's packets in one direction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,11 +66,12 @@ impl Datapath {
     /// # Errors
     /// When the kernel refuses the programs.
     pub fn watch(&mut self) -> Result<Watch, DatapathError> {
-        let mut programs: ProgramArray<MapData> = duplicate_handle(&self.object, "WATCH")?;
-        let mut samples: RingBuf<MapData> = duplicate_handle(&self.object, "SAMPLES")?;
+        let mut programs: ProgramArray<MapData> = duplicate_handle(&self.object, WATCH.name())?;
+        let mut samples: RingBuf<MapData> = duplicate_handle(&self.object, SAMPLES.name())?;
         // Discard the unread samples of the previous watch.
         while samples.next().is_some() {}
-        let window: ArrayMap<u32> = TypedMap::new(WINDOW, duplicate_handle(&self.object, WINDOW)?);
+        let window = duplicate_handle(&self.object, SAMPLE_WINDOW.name())?;
+        let window: ArrayMap<u32> = TypedMap::new(SAMPLE_WINDOW, window);
         program_loader::load_into_slot(&mut self.object, "watch", WATCH_V4, &mut programs)?;
         let mut watch = Watch {
             programs,

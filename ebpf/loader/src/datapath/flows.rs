@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skep_ebpf_common::flow_state::{TCP, is_open, lifetime_s};
-use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue};
+use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
 use crate::core::map_contents::address;
-use crate::io::flows::{ESTABLISHED, FlowTable, HalfOpenTables};
+use crate::io::flows::{FlowTable, HalfOpenTables};
 use crate::io::raw_map::RawMap;
 use crate::tables::{FlowReport, FlowUsage, TableUsage};
 
@@ -171,9 +171,9 @@ impl Datapath {
     /// When the pinned maps cannot be opened.
     pub fn flow_tables(&self) -> Result<FlowTables, DatapathError> {
         Ok(FlowTables {
-            established: FlowTable::open(&self.pins, ESTABLISHED)?,
+            established: FlowTable::open(&self.pins, maps::FLOWS)?,
             half_open: HalfOpenTables::open(&self.pins)?,
-            pressure: RawMap::open(&self.pins, "PRESSURE")?,
+            pressure: RawMap::open(&self.pins, maps::PRESSURE)?,
         })
     }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S};
+use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
@@ -26,8 +26,8 @@ impl Datapath {
     /// When the pinned maps cannot be opened.
     pub fn liveness(&self) -> Result<Liveness, DatapathError> {
         Ok(Liveness {
-            marks: HashTable::open_pinned(&self.pins, "MARKS")?,
-            active_nodes: HashTable::open_pinned(&self.pins, "HOLDERS")?,
+            marks: HashTable::open_pinned(&self.pins, maps::MARKS)?,
+            active_nodes: HashTable::open_pinned(&self.pins, maps::HOLDERS)?,
         })
     }
 }

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use aya::maps::{HashMap, Map, MapData, MapError};
-use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationKey};
+use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationKey, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::io::typed_map::{HashTable, MapsError};
+use crate::io::typed_map::HashTable;
 
-const VIOLATIONS: &str = "VIOLATIONS";
 /// The max number of resolved addresses per service and address family. A container could otherwise fill the
 /// map by resolving many names that match a wildcard.
 const MAX_ADDRESSES: usize = 4096;
@@ -103,7 +101,7 @@ impl Datapath {
     /// When the pinned map cannot be opened.
     pub fn resolved_addresses(&self) -> Result<ResolvedAddresses, DatapathError> {
         Ok(ResolvedAddresses {
-            map: HashTable::open_pinned(&self.pins, "RESOLVED")?,
+            map: HashTable::open_pinned(&self.pins, maps::RESOLVED)?,
             counts: BTreeMap::new(),
             next_sweep_s: 0,
         })
@@ -115,14 +113,7 @@ impl Datapath {
     /// # Errors
     /// When the pinned map cannot be read.
     pub fn violations(&self) -> Result<BTreeMap<ViolationKey, u64>, DatapathError> {
-        let read = || -> Result<_, MapError> {
-            let data = MapData::from_pin(self.pins.join(VIOLATIONS))?;
-            let map: HashMap<MapData, ViolationKey, u64> = Map::LruHashMap(data).try_into()?;
-            map.iter().collect()
-        };
-        Ok(read().map_err(|source| MapsError::Read {
-            map: VIOLATIONS,
-            source,
-        })?)
+        let violations = HashTable::open_pinned(&self.pins, maps::VIOLATIONS)?;
+        Ok(violations.entries()?.into_iter().collect())
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skep_ebpf_common::{
     Address, Announcement, ETHERTYPE_ROUTES, MARK_GONE, MAX_ANNOUNCEMENTS, MESH_FORWARD, MeshHeader,
-    PublishedKey, PublishedValue, RouteKey, RouteValue, TaskValue,
+    PublishedKey, PublishedValue, RouteKey, RouteValue, TaskValue, maps,
 };
 
 use super::{Datapath, DatapathError, FlowTables};
@@ -43,10 +43,10 @@ impl Datapath {
             node: self.config.node_index,
             opened_at: Self::now()?,
             flows: self.flow_tables()?,
-            published: RawMap::open(&self.pins, "PUBLISHED")?,
-            tasks: RawMap::open(&self.pins, "TASKS")?,
-            marks: RawMap::open(&self.pins, "MARKS")?,
-            routes: RawMap::open(&self.pins, "ROUTES")?,
+            published: RawMap::open(&self.pins, maps::PUBLISHED)?,
+            tasks: RawMap::open(&self.pins, maps::TASKS)?,
+            marks: RawMap::open(&self.pins, maps::MARKS)?,
+            routes: RawMap::open(&self.pins, maps::ROUTES)?,
             socket: PacketSocket::open(self.config.host_peer_ifindex).map_err(DatapathError::Announce)?,
         })
     }

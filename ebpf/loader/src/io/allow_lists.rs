@@ -1,12 +1,12 @@
 //! Stores which clients may connect to published ports, as numbered sets of networks in an eBPF map. Equal
-//! sets are stored once. The map's capacity is set in `ebpf/programs/src/bin/datapath/maps.rs`.
+//! sets are stored once. The map's capacity is set in `ebpf/common/src/maps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aya::Ebpf;
 use ipnet::IpNet;
-use skep_ebpf_common::{AllowedKey, KEY_V6};
+use skep_ebpf_common::{AllowedKey, KEY_V6, maps};
 
 use crate::core::map_contents::address;
 use crate::io::typed_map::{MapsError, PrefixMap, TypedMap};
@@ -30,7 +30,7 @@ pub struct AllowedSets {
 
 impl AllowedSets {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
-        let map: PrefixMap<AllowedKey, u32> = TypedMap::open(object, "ALLOWED")?;
+        let map: PrefixMap<AllowedKey, u32> = TypedMap::open(object, maps::ALLOWED)?;
         let mut actual: BTreeMap<u32, BTreeSet<Prefix>> = BTreeMap::new();
         for prefix in map.keys()? {
             actual.entry(prefix.1.set & !KEY_V6).or_default().insert(prefix);

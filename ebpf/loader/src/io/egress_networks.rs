@@ -1,7 +1,7 @@
 //! Stores the networks of egress rules in the prefix map `EGRESS_NETWORKS`.
 
 use aya::Ebpf;
-use skep_ebpf_common::{EgressKey, Ports};
+use skep_ebpf_common::{EgressKey, Ports, maps};
 
 use crate::core::diff::diff;
 use crate::core::policy::EgressNetworks;
@@ -15,7 +15,7 @@ pub struct EgressTable {
 
 impl EgressTable {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
-        let map: PrefixMap<EgressKey, Ports> = TypedMap::open(object, "EGRESS_NETWORKS")?;
+        let map: PrefixMap<EgressKey, Ports> = TypedMap::open(object, maps::EGRESS_NETWORKS)?;
         let actual = map.entries()?;
         Ok(Self { map, actual })
     }

@@ -5,16 +5,17 @@
 use std::path::Path;
 
 use skep_ebpf_common::flow_state::{HalfOpen, is_open};
+use skep_ebpf_common::map_spec::Map;
+use skep_ebpf_common::maps::{FLOWS, HALF_OPEN, HALF_OPEN_BUSY, HALF_OPEN_UDP, HALF_OPEN_VIP};
 use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
 
 use crate::io::raw_map::{AddOutcome, RawMap, RawMapError};
 use crate::tables::TableUsage;
 
-pub const ESTABLISHED: &str = "FLOWS";
-/// The name of the table for half-open UDP flows that exceed their sender's quota.
-const BUSY: &str = "HALF_OPEN_BUSY";
-/// The names of the half-open tables, in the order of [`HalfOpen`], followed by [`BUSY`].
-pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
+/// The half-open tables, in the order of [`HalfOpen`], followed by the table for UDP flows that exceed their
+/// sender's quota.
+const HALF_OPEN_TABLES: [Map<FlowKey, FlowValue>; 4] =
+    [HALF_OPEN, HALF_OPEN_UDP, HALF_OPEN_VIP, HALF_OPEN_BUSY];
 
 /// One flow table in the kernel.
 pub type FlowTable = RawMap<FlowKey, FlowValue>;
@@ -61,7 +62,7 @@ pub struct HalfOpenTables(pub [FlowTable; 4]);
 
 impl HalfOpenTables {
     pub fn open(pins: &Path) -> Result<Self, RawMapError> {
-        let [connections, datagrams, inside, busy] = HALF_OPEN.map(|name| FlowTable::open(pins, name));
+        let [connections, datagrams, inside, busy] = HALF_OPEN_TABLES.map(|map| FlowTable::open(pins, map));
         Ok(Self([connections?, datagrams?, inside?, busy?]))
     }
 
@@ -98,16 +99,16 @@ pub fn copy_from_layout(
 ) -> Result<CopyStats, RawMapError> {
     let mut stats = CopyStats::default();
     let [.., busy] = &half_open.0;
-    for name in [ESTABLISHED].into_iter().chain(HALF_OPEN) {
+    for map in [FLOWS].into_iter().chain(HALF_OPEN_TABLES) {
         let mut flows: Vec<(FlowKey, FlowValue)> = Vec::new();
-        FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
+        FlowTable::open(from, map)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {
-            let half_open = if name == BUSY {
+            let half_open = if map.spec == HALF_OPEN_BUSY.spec {
                 busy
             } else {
                 half_open.table_for(key)
             };
-            let is_established = name == ESTABLISHED && is_open(value);
+            let is_established = map.spec == FLOWS.spec && is_open(value);
             let mut added = AddOutcome::Full;
             if is_established {
                 added = established.add(key, value)?;

@@ -1,6 +1,6 @@
 //! Opens the eBPF maps as typed tables and caches their contents. Rejects a pinned map if its entries do not
-//! have the expected size ("it was created by another build"). `ebpf/programs/src/bin/datapath/maps.rs` sets
-//! the capacity of each map.
+//! have the expected size ("it was created by another build"). `ebpf/common/src/maps.rs` declares the
+//! maps.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,62 +8,25 @@ use std::path::{Path, PathBuf};
 
 use aya::Ebpf;
 use aya::maps::MapInfo;
-use aya::maps::lpm_trie::Key;
+use skep_ebpf_common::map_spec::{MapSpec, Pinning};
 use skep_ebpf_common::*;
 
-use crate::core::map_contents::{Contents, content_maps};
+use crate::core::map_contents::Contents;
 use crate::io::allow_lists::AllowedSets;
 use crate::io::egress_networks::EgressTable;
 use crate::io::network_set::NetworkSet;
 use crate::io::typed_map::{ArrayMap, HashTable, MapsError, PerCpuCounters, Table, TypedMap};
 
-/// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
-const SIZES: &[(&str, usize, usize)] = &[
-    size::<u32, u32>("OWN_UNDERLAY"),
-    size::<u32, u32>("METRICS_PORT"),
-    size::<u32, u32>("MARKS"),
-    size::<Address, HolderValue>("HOLDERS"),
-    size::<Address, LocalAddressValue>("LOCAL_ADDRESSES"),
-    size::<u32, DialedValue>("DIALED"),
-    size::<PublishedKey, PublishedValue>("PUBLISHED"),
-    size::<Key<AllowedKey>, u32>("ALLOWED"),
-    size::<Key<EgressKey>, Ports>("EGRESS_NETWORKS"),
-    size::<EgressKey, ResolvedValue>("RESOLVED"),
-    size::<ViolationKey, u64>("VIOLATIONS"),
-    size::<u32, u32>("POLICY_GENERATION"),
-    size::<Key<AllowedKey>, u32>("DENIED"),
-    size::<Key<AllowedKey>, u32>("DENY_EXEMPT"),
-    size::<u32, Row>("ROWS"),
-    size::<u32, TaskValue>("TASKS"),
-    size::<FlowKey, FlowValue>("FLOWS"),
-    size::<FlowKey, FlowValue>("HALF_OPEN"),
-    size::<FlowKey, FlowValue>("HALF_OPEN_UDP"),
-    size::<FlowKey, FlowValue>("HALF_OPEN_VIP"),
-    size::<FlowKey, FlowValue>("HALF_OPEN_BUSY"),
-    size::<RouteKey, RouteValue>("ROUTES"),
-    size::<u32, u32>("GATE"),
-    size::<u32, u32>("PRESSURE"),
-    size::<u32, u32>("OWN_PORTS"),
-    size::<(), [u8; FOREIGN_LENGTH]>("FOREIGN"),
-    size::<u32, u64>("DROPS"),
-    size::<u32, u64>("COUNTERS"),
-];
-
-const fn size<K, V>(name: &str) -> (&str, usize, usize) {
-    (name, size_of::<K>(), size_of::<V>())
-}
-
 /// Checks that the pinned maps have this build's key and value sizes. The kernel copies as many bytes as the
 /// map declares, regardless of the buffer's size. Missing maps are skipped.
 pub fn check(pins: &Path) -> Result<(), MapsError> {
-    for &(name, key, value) in SIZES.iter().chain(CONTENT_SIZES) {
-        let path = pins.join(name);
+    for map in maps::ALL.iter().filter(|map| map.is_pinned()) {
+        let path = pins.join(map.name);
         if !path.exists() {
             continue;
         }
-        let info = MapInfo::from_pin(&path).map_err(|source| MapsError::Open { map: name, source })?;
-        let found = (info.key_size(), info.value_size());
-        let needed = (key as u32, value as u32);
+        let found = entry_size(map, &path)?;
+        let needed = map.entry_size;
         if found != needed {
             return Err(MapsError::Layout { path, found, needed });
         }
@@ -71,28 +34,31 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Pins some maps of an older layout in `pins` too, so that the new programs keep using them. Open
-/// connections depend on these maps. A map is shared only if its key and value sizes are unchanged.
+/// Pins the [`Pinning::Inherited`] maps of an older layout in `pins` too, so that the new programs keep using
+/// them.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
-    const SHARED: [&str; 4] = ["DIALED", "ROUTES", "RESOLVED", "POLICY_GENERATION"];
-    for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
-        let target = pins.join(name);
-        let paths = older.iter().map(|pins| pins.join(name));
+    for map in maps::ALL.iter().filter(|map| map.pinning == Pinning::Inherited) {
+        let target = pins.join(map.name);
+        let paths = older.iter().map(|pins| pins.join(map.name));
         for path in paths.filter(|path| path.exists()) {
-            let info = MapInfo::from_pin(&path).map_err(|source| MapsError::Open { map: name, source })?;
-            if target.exists() || (info.key_size() as usize, info.value_size() as usize) != (key, value) {
-                continue;
+            if entry_size(map, &path)? == map.entry_size && !target.exists() {
+                fs::hard_link(&path, &target).map_err(|source| MapsError::Share { path, source })?;
             }
-            fs::hard_link(&path, &target).map_err(|source| MapsError::Share { path, source })?;
         }
     }
     Ok(())
 }
 
-macro_rules! tables {
-    ($($field:ident $name:literal $key:ident $value:ident;)+) => {
-        const CONTENT_SIZES: &[(&str, usize, usize)] = &[$(size::<$key, $value>($name),)+];
+/// The sizes of a key and of a value of the map that is pinned at `path`.
+fn entry_size(map: &MapSpec, path: &Path) -> Result<(u32, u32), MapsError> {
+    let map = map.name;
+    let info = MapInfo::from_pin(path).map_err(|source| MapsError::Open { map, source })?;
+    Ok((info.key_size(), info.value_size()))
+}
 
+macro_rules! tables {
+    (synced { $($(#[$doc:meta])* $name:ident: HashMap<$key:ty, $value:ty>, $entries:expr, $field:ident;)+ }
+     $($other_maps:tt)+) => {
         /// The maps that hold [`Contents`].
         pub struct ContentTables {
             $(pub $field: Table<$key, $value>,)+
@@ -100,7 +66,7 @@ macro_rules! tables {
 
         impl ContentTables {
             fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
-                Ok(Self { $($field: Table::open(object, $name)?,)+ })
+                Ok(Self { $($field: Table::open(object, maps::$name)?,)+ })
             }
 
             /// Writes missing and changed entries, and returns their number. An entry is written before any
@@ -124,7 +90,7 @@ macro_rules! prune {
         prune!($tables $desired $($rest)*) + $tables.$first.prune(&$desired.$first)?
     };
 }
-content_maps!(tables);
+with_maps!(tables);
 
 /// All maps of the data plane.
 pub struct Maps {
@@ -153,22 +119,22 @@ impl Maps {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
         Ok(Self {
             contents: ContentTables::open(object)?,
-            own_underlay: TypedMap::open(object, "OWN_UNDERLAY")?,
-            metrics_port: TypedMap::open(object, "METRICS_PORT")?,
-            marks: TypedMap::open(object, "MARKS")?,
-            local_addresses: Table::open(object, "LOCAL_ADDRESSES")?,
-            published: Table::open(object, "PUBLISHED")?,
+            own_underlay: TypedMap::open(object, maps::OWN_UNDERLAY)?,
+            metrics_port: TypedMap::open(object, maps::METRICS_PORT)?,
+            marks: TypedMap::open(object, maps::MARKS)?,
+            local_addresses: Table::open(object, maps::LOCAL_ADDRESSES)?,
+            published: Table::open(object, maps::PUBLISHED)?,
             allowed: AllowedSets::open(object)?,
             egress_networks: EgressTable::open(object)?,
-            policy_generation: TypedMap::open(object, "POLICY_GENERATION")?,
-            denied: NetworkSet::open(object, "DENIED")?,
-            deny_exempt: NetworkSet::open(object, "DENY_EXEMPT")?,
-            gate: TypedMap::open(object, "GATE")?,
-            own_ports: TypedMap::open(object, "OWN_PORTS")?,
-            rows: TypedMap::open(object, "ROWS")?,
-            tasks: TypedMap::open(object, "TASKS")?,
-            drops: TypedMap::open(object, "DROPS")?,
-            counters: TypedMap::open(object, "COUNTERS")?,
+            policy_generation: TypedMap::open(object, maps::POLICY_GENERATION)?,
+            denied: NetworkSet::open(object, maps::DENIED)?,
+            deny_exempt: NetworkSet::open(object, maps::DENY_EXEMPT)?,
+            gate: TypedMap::open(object, maps::GATE)?,
+            own_ports: TypedMap::open(object, maps::OWN_PORTS)?,
+            rows: TypedMap::open(object, maps::ROWS)?,
+            tasks: TypedMap::open(object, maps::TASKS)?,
+            drops: TypedMap::open(object, maps::DROPS)?,
+            counters: TypedMap::open(object, maps::COUNTERS)?,
         })
     }
 

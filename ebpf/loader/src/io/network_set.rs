@@ -4,6 +4,7 @@
 use aya::Ebpf;
 use ipnet::IpNet;
 use skep_ebpf_common::AllowedKey;
+use skep_ebpf_common::map_spec::LpmTrie;
 
 use crate::io::allow_lists::prefix;
 use crate::io::typed_map::{MapsError, PrefixMap, TypedMap};
@@ -11,8 +12,8 @@ use crate::io::typed_map::{MapsError, PrefixMap, TypedMap};
 pub struct NetworkSet(PrefixMap<AllowedKey, u32>);
 
 impl NetworkSet {
-    pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
-        Ok(Self(TypedMap::open(object, name)?))
+    pub fn open(object: &mut Ebpf, declared: LpmTrie<AllowedKey, u32>) -> Result<Self, MapsError> {
+        Ok(Self(TypedMap::open(object, declared)?))
     }
 
     /// Adds and then removes networks. After an error, only some of the changes are written.

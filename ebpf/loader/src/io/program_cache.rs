@@ -13,6 +13,7 @@ use aya::pin::PinError;
 use aya::programs::{ProgramError, ProgramInfo};
 use ring::digest::{Context, SHA256};
 use skep_common::{FileError, chain};
+use skep_ebpf_common::maps;
 
 use crate::io::bpffs;
 
@@ -22,28 +23,6 @@ const PROGRAM_PREFIX: &str = "program_";
 const STAMP_PREFIX: &str = "build_";
 /// The name prefix of a map's temporary pin.
 const TEMPORARY_PREFIX: &str = "lent_";
-
-/// The maps that attached programs use but that have no pin. `WATCH` is unpinned on purpose: the kernel then
-/// clears it when the agent exits, which stops the packet sampling.
-const UNPINNED: [&str; 15] = [
-    "BULK",
-    "FLOWS_BEFORE",
-    "FRAGMENTS_BEFORE",
-    "HALF_OPEN_BEFORE",
-    "HANDSHAKES",
-    "KNOWN",
-    "OPENED",
-    "PACKING",
-    "PASSED_FLOWS",
-    "RECENT_SYNS",
-    "UDP_BEFORE",
-    "VIP_BEFORE",
-    "WATCH",
-    "WORK",
-    "WORK_V6",
-];
-/// The kernel keeps this many bytes of a map's name.
-const NAME_LENGTH: usize = 15;
 
 /// Why pinned programs cannot be used again.
 #[derive(Debug, thiserror::Error)]
@@ -113,12 +92,11 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    // Collect the ids of the maps that have a pin. Maps must be compared by id, because the kernel truncates
-    // their names. In the directory `pins`, only the pins of maps begin with an uppercase letter.
-    let map_pins = bpffs::list(pins)?.into_iter();
-    let pinned: BTreeSet<u32> = map_pins
-        .filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))
-        .filter_map(|name| Some(MapInfo::from_pin(pins.join(name)).ok()?.id()))
+    // Collect the ids of the maps that have a pin. Maps must be compared by id, because a program may still use
+    // a map whose pin was removed or replaced.
+    let pinned: BTreeSet<u32> = maps::ALL
+        .iter()
+        .filter_map(|map| Some(MapInfo::from_pin(pins.join(map.name)).ok()?.id()))
         .collect();
     let mut shared_maps = BTreeMap::new();
     for id in ids {
@@ -129,8 +107,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
         if name.starts_with(".rodata") || pinned.contains(&id) {
             continue;
         }
-        let mut unpinned = UNPINNED.into_iter();
-        match unpinned.find(|full_name| full_name.get(..NAME_LENGTH).unwrap_or(full_name) == name) {
+        let mut unpinned = maps::ALL.iter().filter(|map| !map.is_pinned());
+        match unpinned.find(|map| map.kernel_name() == name).map(|map| map.name) {
             Some(full_name) if !shared_maps.contains_key(full_name) => {
                 let pin = pins.join(format!("{TEMPORARY_PREFIX}{full_name}"));
                 MapData::from_id(id)?.pin(&pin)?;

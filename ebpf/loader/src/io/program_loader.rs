@@ -11,11 +11,11 @@ use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_common::{FileError, chain};
-use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
+use skep_ebpf_common::map_spec::Pinning;
+use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6, maps};
 
 use crate::core::btf_fallback::without_global_contexts;
-use crate::core::table_sizes::{half_open_flows, max_routes, sample_buffer_size};
-use crate::io::flows::HALF_OPEN;
+use crate::core::table_sizes::{half_open_flows, max_entries};
 use crate::io::netns_cookie::{self, CookieError};
 use crate::io::program_cache;
 
@@ -26,13 +26,6 @@ pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT
 /// The kernel's own type information. The file is missing if the kernel was built without
 /// `CONFIG_DEBUG_INFO_BTF`.
 const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
-
-/// The maps that give the programs access to the previous layout's tables during an upgrade. Each pair is the
-/// map's name in this build, and the name of the old table's pin.
-const PREVIOUS_MAPS: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
-/// The maps that give access to the previous layout's half-open tables, in the order of [`HALF_OPEN`].
-/// `HALF_OPEN_BUSY` is left out, so the programs find its flows only after user space has copied them.
-const PREVIOUS_HALF_OPEN_MAPS: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -122,8 +115,6 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let moving = u32::from(source.previous_flows.is_some());
     let cookie = netns_cookie::cookie()?;
     let half_open = half_open_flows(source.max_flows);
-    // The sample buffer has a minimum size, so an unknown CPU count is harmless.
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
     // `settings` is part of the program cache's key. It must cover everything that is set on the loader
     // below, except the size of `SAMPLES`, which no cached program uses.
     let settings = format!(
@@ -136,15 +127,8 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     for (map, pin) in shared_maps {
         loader.map_pin_path(map, pin);
     }
+    configure_maps(&mut loader, source);
     loader
-        .default_map_pin_directory(source.pins)
-        .map_max_entries("FLOWS", source.max_flows)
-        .map_max_entries("ROUTES", max_routes(source.max_flows))
-        .map_max_entries("HALF_OPEN", half_open)
-        .map_max_entries("HALF_OPEN_UDP", half_open_flows(source.max_flows / 2))
-        .map_max_entries("HALF_OPEN_VIP", half_open_flows(source.max_flows / 2))
-        .map_max_entries("HALF_OPEN_BUSY", half_open_flows(source.max_flows / 2))
-        .map_max_entries("SAMPLES", sample_buffer_size(processors))
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
         .override_global("GATED", &gated, true)
         .override_global("MOVING", &moving, true)
@@ -160,17 +144,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .override_global("CONTROL_PORT_BE", &config.control_port_be, true)
         .override_global("PROBE_PORT_BE", &config.probe_port_be, true)
         .override_global("DATA_PORT_BE", &config.data_port_be, true)
-        .override_global("NODE_COOKIE", &cookie, true)
-        // `DIALED` is a socket storage map, which cannot be declared as pinned. So set its pin path here.
-        .map_pin_path("DIALED", source.pins.join("DIALED"));
-    if let Some(previous) = source.previous_flows {
-        for (map, old) in PREVIOUS_MAPS {
-            loader.map_pin_path(map, previous.join(old));
-        }
-        for (map, old) in PREVIOUS_HALF_OPEN_MAPS.into_iter().zip(HALF_OPEN) {
-            loader.map_pin_path(map, previous.join(old));
-        }
-    }
+        .override_global("NODE_COOKIE", &cookie, true);
     let loaded = loader.load(&bytes);
     program_cache::unpin_shared_maps(source.pins)?;
     let mut object = loaded.map_err(ObjectError::Load)?;
@@ -178,6 +152,23 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     load_all(&mut object, source.pins, &names)?;
     set_tail_call(&mut object, Program::Overlay.name(), OVERLAY)?;
     Ok(object)
+}
+
+/// Sets the capacity and the pin of each map.
+fn configure_maps(loader: &mut EbpfLoader<'_>, source: &Source<'_>) {
+    // The sample buffer has a minimum size, so an unknown CPU count is harmless.
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    for map in maps::ALL {
+        loader.map_max_entries(map.name, max_entries(map.capacity, source.max_flows, processors));
+        let pin = match map.pinning {
+            Pinning::Pinned | Pinning::Inherited => Some(source.pins.join(map.name)),
+            Pinning::Previous(name) => source.previous_flows.map(|pins| pins.join(name)),
+            Pinning::Unpinned => None,
+        };
+        if let Some(pin) = pin {
+            loader.map_pin_path(map.name, pin);
+        }
+    }
 }
 
 fn for_this_kernel(object: &[u8]) -> Result<Cow<'_, [u8]>, ObjectError> {
@@ -246,7 +237,7 @@ fn load_error(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + C
 
 /// Stores a program in `PROGRAMS`. It stays there while the map is pinned.
 fn set_tail_call(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), ObjectError> {
-    const MAP: &str = "PROGRAMS";
+    const MAP: &str = maps::PROGRAMS.name();
     let failed = load_error(name);
     let program = classifier_mut(object, name)?.fd().map_err(failed)?;
     let program = program.try_clone().map_err(|source| failed(source.into()))?;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use aya::Pod;
 use aya::maps::{MapData, MapError};
 use skep_common::chain;
+use skep_ebpf_common::map_spec::Map;
 
 use crate::io::bpf_syscall::bpf;
 
@@ -90,8 +91,8 @@ struct Batch {
 
 impl<K: Pod, V: Pod> RawMap<K, V> {
     /// Opens a pinned map. Fails if its keys and values do not have the sizes of `K` and `V`.
-    pub fn open(pins: &Path, name: &str) -> Result<Self, RawMapError> {
-        let path = pins.join(name);
+    pub fn open(pins: &Path, declared: Map<K, V>) -> Result<Self, RawMapError> {
+        let path = pins.join(declared.name());
         let failed = |source| RawMapError::Open {
             path: path.clone(),
             source,
@@ -99,7 +100,7 @@ impl<K: Pod, V: Pod> RawMap<K, V> {
         let data = MapData::from_pin(&path).map_err(failed)?;
         let info = data.info().map_err(failed)?;
         let found = (info.key_size(), info.value_size());
-        let needed = (size_of::<K>() as u32, size_of::<V>() as u32);
+        let needed = declared.spec.entry_size;
         if found != needed {
             return Err(RawMapError::Size { path, found, needed });
         }

@@ -1,5 +1,5 @@
-//! Opens, reads and writes one eBPF map, with errors that name the map. See `maps.rs` for which maps there
-//! are.
+//! Opens, reads and writes one eBPF map, with errors that name the map. See `ebpf/common/src/maps.rs` for
+//! which maps there are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,6 +9,7 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
 use aya::{Ebpf, Pod};
 use skep_common::chain;
+use skep_ebpf_common::map_spec;
 
 use crate::core::diff::diff;
 
@@ -51,13 +52,41 @@ pub type PrefixMap<K, V> = TypedMap<LpmTrie<MapData, K, V>>;
 pub type ArrayMap<V> = TypedMap<Array<MapData, V>>;
 pub type PerCpuCounters = TypedMap<PerCpuArray<MapData, u64>>;
 
-impl<M: TryFrom<Map, Error = MapError>> TypedMap<M> {
-    pub fn new(name: &'static str, map: M) -> Self {
+/// An aya map, with the key and value types of the declared maps that it can open.
+pub trait Handle: TryFrom<Map, Error = MapError> {
+    type Key;
+    type Value;
+}
+
+impl<K: Pod, V: Pod> Handle for HashMap<MapData, K, V> {
+    type Key = K;
+    type Value = V;
+}
+
+impl<K: Pod, V: Pod> Handle for LpmTrie<MapData, K, V> {
+    type Key = map_spec::PrefixKey<K>;
+    type Value = V;
+}
+
+impl<V: Pod> Handle for Array<MapData, V> {
+    type Key = u32;
+    type Value = V;
+}
+
+impl<V: Pod> Handle for PerCpuArray<MapData, V> {
+    type Key = u32;
+    type Value = V;
+}
+
+impl<M: Handle> TypedMap<M> {
+    pub fn new(declared: map_spec::Map<M::Key, M::Value>, map: M) -> Self {
+        let name = declared.name();
         Self { name, map }
     }
 
     /// Takes the map out of a loaded object.
-    pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
+    pub fn open(object: &mut Ebpf, declared: map_spec::Map<M::Key, M::Value>) -> Result<Self, MapsError> {
+        let name = declared.name();
         let map = object.take_map(name).ok_or(MapsError::Missing(name))?;
         let map = M::try_from(map).map_err(|source| MapsError::Open { map: name, source })?;
         Ok(Self { name, map })
@@ -86,9 +115,10 @@ impl<M> TypedMap<M> {
 
 impl<K: Pod, V: Pod> HashTable<K, V> {
     /// Opens another handle to a pinned map.
-    pub fn open_pinned(pins: &Path, name: &'static str) -> Result<Self, MapsError> {
+    pub fn open_pinned(pins: &Path, declared: map_spec::HashMap<K, V>) -> Result<Self, MapsError> {
+        let name = declared.name();
         let map: HashMap<MapData, K, V> = MapData::from_pin(pins.join(name))
-            .and_then(|data| Map::HashMap(data).try_into())
+            .and_then(|data| Map::from_map_data(data)?.try_into())
             .map_err(|source| MapsError::Open { map: name, source })?;
         Ok(Self { name, map })
     }
@@ -182,8 +212,8 @@ pub struct Table<K, V> {
 }
 
 impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
-    pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
-        let map: HashTable<K, V> = TypedMap::open(object, name)?;
+    pub fn open(object: &mut Ebpf, declared: map_spec::HashMap<K, V>) -> Result<Self, MapsError> {
+        let map: HashTable<K, V> = TypedMap::open(object, declared)?;
         let actual = map.entries()?.into_iter().collect();
         Ok(Self { map, actual })
     }

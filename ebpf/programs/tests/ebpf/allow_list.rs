@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_ebpf_common::LAYOUT;
+use skep_ebpf_common::maps;
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, CLIENT_V6, Lab, node_address, node_address_v6};
@@ -61,7 +61,7 @@ fn assert_dropped(lab: &mut Lab, node: usize, to: impl Into<IpAddr>, port: u16) 
 fn stored(lab: &Lab) -> usize {
     use aya::maps::lpm_trie::LpmTrie;
     use aya::maps::{Map, MapData};
-    let pin = lab.nodes[0].config.pin_dir.join(format!("v{LAYOUT}/ALLOWED"));
+    let pin = lab.nodes[0].pin(maps::ALLOWED);
     let map = Map::LpmTrie(MapData::from_pin(pin).expect("pinned"));
     let map: LpmTrie<_, skep_ebpf_common::AllowedKey, u32> = map.try_into().expect("typed");
     map.keys().count()

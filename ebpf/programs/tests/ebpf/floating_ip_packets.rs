@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
-use skep_ebpf_common::{Address, HolderValue, LAYOUT};
+use skep_ebpf_common::{Address, HolderValue, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
@@ -327,7 +327,7 @@ fn replies_use_entry_node_if_active_node_is_unknown() {
         tunnel(&lab, 2)
     );
     // The agent has been down since the kernel's clock began.
-    let pin = lab.nodes[0].config.pin_dir.join(format!("v{LAYOUT}/HOLDERS"));
+    let pin = lab.nodes[0].pin(maps::HOLDERS);
     let map = Map::HashMap(MapData::from_pin(pin).expect("pinned"));
     let mut map: HashMap<_, Address, HolderValue> = map.try_into().expect("typed");
     for (address, value) in map.iter().collect::<Result<Vec<_>, _>>().expect("read") {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
 use nix::sys::socket::Backlog;
-use skep_ebpf_common::{Address, FIN, FLOW_MESH, FlowKey, FlowValue, LAYOUT, SEEN};
+use skep_ebpf_common::{Address, FIN, FLOW_MESH, FlowKey, FlowValue, SEEN, map_spec, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
@@ -274,8 +274,12 @@ fn flow(number: u32, forward: u8, reverse: u8, last_seen_s: u32) -> (FlowKey, Fl
     (key, value)
 }
 
-fn write(lab: &Lab, map: &str, flows: impl IntoIterator<Item = (FlowKey, FlowValue)>) {
-    let path = lab.nodes[0].config.pin_dir.join(format!("v{LAYOUT}")).join(map);
+fn write(
+    lab: &Lab,
+    map: map_spec::Map<FlowKey, FlowValue>,
+    flows: impl IntoIterator<Item = (FlowKey, FlowValue)>,
+) {
+    let path = lab.nodes[0].pin(map);
     let data = MapData::from_pin(path).expect("pinned");
     let mut map: HashMap<MapData, FlowKey, FlowValue> = Map::HashMap(data).try_into().expect("typed");
     for (key, value) in flows {
@@ -290,17 +294,17 @@ fn idle_flow_lifetime_depends_on_state() {
     let now_s = Datapath::now().expect("a clock").as_secs();
     let stamp = now_s as u32;
     let half_closed = flow(6, SEEN, SEEN | FIN, stamp);
-    write(&lab, "FLOWS", [flow(1, SEEN, SEEN, stamp), half_closed]);
+    write(&lab, maps::FLOWS, [flow(1, SEEN, SEEN, stamp), half_closed]);
     let udp = |number, reverse| {
         let (key, value) = flow(number, SEEN, reverse, stamp);
         (FlowKey { protocol: 17, ..key }, value)
     };
     write(
         &lab,
-        "HALF_OPEN",
+        maps::HALF_OPEN,
         [flow(2, 0, SEEN, stamp), flow(3, SEEN | FIN, SEEN | FIN, stamp)],
     );
-    write(&lab, "HALF_OPEN_UDP", [udp(4, 0), udp(5, SEEN)]);
+    write(&lab, maps::HALF_OPEN_UDP, [udp(4, 0), udp(5, SEEN)]);
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
     // Each case has a time, and the numbers of established and half-open flows that remain then.
     for (later_s, established, half_open) in [
@@ -334,7 +338,7 @@ fn memory_per_flow_matches_estimate() {
     let stamp = now.as_secs() as u32;
     write(
         &lab,
-        "FLOWS",
+        maps::FLOWS,
         (0..count).map(|number| flow(number, SEEN, SEEN, stamp)),
     );
     let full = tables.usage().expect("usage");

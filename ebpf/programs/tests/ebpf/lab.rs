@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use aya::maps::MapInfo;
 use aya::programs::{ProgramInfo, loaded_programs};
+use skep_ebpf_common::map_spec::Map;
+use skep_ebpf_common::maps;
 use skep_ebpf_loader::*;
 
 use crate::cleanup;
@@ -59,11 +61,21 @@ impl Node {
         self.with(|d| d.liveness()).expect("pinned maps")
     }
 
+    /// The pin directory of the node's current layout.
+    pub fn pins(&self) -> PathBuf {
+        self.config.pin_dir.join(format!("v{}", self.build.layout))
+    }
+
+    pub fn pin<K, V>(&self, map: Map<K, V>) -> PathBuf {
+        self.pins().join(map.name())
+    }
+
     /// Returns the node's loaded programs. They are recognized by their flow maps, because other programs on
     /// this machine may have the same names.
     pub fn programs(&self) -> Vec<ProgramInfo> {
-        let pins = self.config.pin_dir.join(format!("v{}", self.build.layout));
-        let flows = MapInfo::from_pin(pins.join("FLOWS")).expect("a pinned map").id();
+        let flows = MapInfo::from_pin(self.pin(maps::FLOWS))
+            .expect("a pinned map")
+            .id();
         let uses_them = |program: &ProgramInfo| {
             let maps = program.map_ids().ok().flatten();
             maps.is_some_and(|maps| maps.contains(&flows))

@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
-use skep_ebpf_common::{ENDPOINT_VIP, EndpointKey, EndpointValue, PublishedKey, PublishedValue};
+use skep_ebpf_common::{
+    ENDPOINT_VIP, EndpointKey, EndpointValue, PublishedKey, PublishedValue, map_spec, maps,
+};
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
@@ -40,19 +41,15 @@ fn lab(hook: Hook) -> Lab {
     lab
 }
 
-fn pin_dir(node: &Node) -> PathBuf {
-    node.config.pin_dir.join(format!("v{}", node.build.layout))
-}
-
 fn pins(node: &Node) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(pin_dir(node)).expect("pins");
+    let entries = std::fs::read_dir(node.pins()).expect("pins");
     entries
         .map(|entry| entry.expect("a pin").file_name().to_string_lossy().into_owned())
         .collect()
 }
 
-fn read<K: aya::Pod + Ord, V: aya::Pod>(node: &Node, name: &str) -> BTreeMap<K, V> {
-    let data = MapData::from_pin(pin_dir(node).join(name)).expect("pinned");
+fn read<K: aya::Pod + Ord, V: aya::Pod>(node: &Node, map: map_spec::Map<K, V>) -> BTreeMap<K, V> {
+    let data = MapData::from_pin(node.pin(map)).expect("pinned");
     let map: HashMap<MapData, K, V> = Map::HashMap(data).try_into().expect("typed");
     map.iter().collect::<Result<_, _>>().expect("read")
 }
@@ -99,7 +96,7 @@ fn vip(node: &Node) -> Option<EndpointValue> {
         network: VNI,
         address: skep_ebpf_common::Address::v4(u32::from_ne_bytes(address(2).octets())),
     };
-    read::<EndpointKey, EndpointValue>(node, "ENDPOINTS").remove(&key)
+    read(node, maps::ENDPOINTS).remove(&key)
 }
 
 fn full_lifecycle(hook: Hook) {
@@ -145,7 +142,7 @@ fn full_lifecycle(hook: Hook) {
     let node = &mut lab.nodes[0];
     let datapath = node.datapath.take().expect("open");
     node.space.run(|| datapath.close(true)).expect("close");
-    assert!(!pin_dir(node).exists());
+    assert!(!node.pins().exists());
     for interface in ["v2x0", "eth0", "skep1", "skep-vxlan"] {
         wait_for_attached_count(&node.space, interface, hook, 0);
     }
@@ -178,7 +175,7 @@ fn carries_traffic(lab: &Lab) {
 /// An agent stops, an interface is deleted and its index is reused by a foreign interface, and a new agent
 /// starts.
 fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
-    let before: BTreeMap<PublishedKey, PublishedValue> = read(&lab.nodes[0], "PUBLISHED");
+    let before: BTreeMap<PublishedKey, PublishedValue> = read(&lab.nodes[0], maps::PUBLISHED);
     assert_eq!(before.len(), 1);
     drop(lab.nodes[0].datapath.take());
     assert_eq!(
@@ -197,10 +194,7 @@ fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
         1,
         "replaced, not doubled"
     );
-    assert_eq!(
-        read::<PublishedKey, PublishedValue>(&lab.nodes[0], "PUBLISHED"),
-        before
-    );
+    assert_eq!(read(&lab.nodes[0], maps::PUBLISHED), before);
 
     lab.containers.remove(0);
     lab.tables.services[0].backends = vec![IpAddr::V4(address(4))];
@@ -218,7 +212,7 @@ fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
 
 /// An agent with another map layout starts. The old programs are removed once the new tables are complete.
 fn another_layout(lab: &mut Lab, hook: Hook) {
-    let older = pin_dir(&lab.nodes[0]);
+    let older = lab.nodes[0].pins();
     drop(lab.nodes[0].datapath.take());
     lab.nodes[0].build.layout += 1;
     lab.nodes[0].open();
@@ -249,16 +243,18 @@ fn full_lifecycle_with_clsact() {
 fn a_map_of_another_build_is_refused() {
     let mut lab = lab(kernel_hook());
     drop(lab.nodes[0].datapath.take());
-    let pins = pin_dir(&lab.nodes[0]);
-    std::fs::rename(pins.join("NODES"), pins.join("NETWORKS_KEPT")).expect("rename");
-    std::fs::rename(pins.join("NETWORKS"), pins.join("NODES")).expect("rename");
+    let nodes = lab.nodes[0].pin(maps::NODES);
+    let networks = lab.nodes[0].pin(maps::NETWORKS);
+    let kept = lab.nodes[0].pins().join("kept");
+    std::fs::rename(&nodes, &kept).expect("rename");
+    std::fs::rename(&networks, &nodes).expect("rename");
     let config = lab.nodes[0].config.clone();
     let error = lab.nodes[0]
         .space
         .run(|| Datapath::open(config, kernel_hook()))
         .expect_err("another size");
-    assert!(error.to_string().contains("NODES"), "{error}");
-    std::fs::rename(pins.join("NODES"), pins.join("NETWORKS")).expect("rename");
-    std::fs::rename(pins.join("NETWORKS_KEPT"), pins.join("NODES")).expect("rename");
+    assert!(error.to_string().contains(maps::NODES.name()), "{error}");
+    std::fs::rename(&nodes, &networks).expect("rename");
+    std::fs::rename(&kept, &nodes).expect("rename");
     lab.nodes[0].open();
 }

@@ -6,6 +6,7 @@ mod allow_list;
 mod attacks;
 mod benchmarks;
 mod cleanup;
+mod declared_maps;
 mod encrypted;
 mod fast_path;
 mod floating_ip;

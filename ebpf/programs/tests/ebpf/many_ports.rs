@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData};
 use skep_ebpf_common::hash::flow_hash;
-use skep_ebpf_common::{Address, LAYOUT, NO_ROWS, NO_TASK, PublishedKey, PublishedValue};
+use skep_ebpf_common::{Address, NO_ROWS, NO_TASK, PublishedKey, PublishedValue, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address};
@@ -86,7 +86,7 @@ fn sync(lab: &mut Lab) -> SyncReport {
 }
 
 fn pinned(lab: &Lab, map: &str) -> MapData {
-    let pin = lab.nodes[0].config.pin_dir.join(format!("v{LAYOUT}/{map}"));
+    let pin = lab.nodes[0].pins().join(map);
     MapData::from_pin(pin).expect("pinned")
 }
 
@@ -99,7 +99,13 @@ fn memory(lab: &Lab) -> u64 {
         let bytes = about.lines().find_map(|line| line.strip_prefix("memlock:"));
         bytes.expect("memlock").trim().parse::<u64>().expect("a number")
     };
-    let bytes = ["PUBLISHED", "ROWS", "TASKS", "ALLOWED"].map(of).iter().sum();
+    let names = [
+        maps::PUBLISHED.name(),
+        maps::ROWS.name(),
+        maps::TASKS.name(),
+        maps::ALLOWED.name(),
+    ];
+    let bytes = names.map(of).iter().sum();
     println!("the maps of published ports take {} MB", bytes / 1_000_000);
     bytes
 }
@@ -111,8 +117,9 @@ fn assert_low_memory_use(lab: &Lab) {
 }
 
 fn has_table(lab: &Lab, port: u16) -> bool {
-    let map: HashMap<_, PublishedKey, PublishedValue> =
-        Map::HashMap(pinned(lab, "PUBLISHED")).try_into().expect("typed");
+    let map: HashMap<_, PublishedKey, PublishedValue> = Map::HashMap(pinned(lab, maps::PUBLISHED.name()))
+        .try_into()
+        .expect("typed");
     let key = PublishedKey {
         address: Address::default(),
         protocol: u16::from(UDP),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_ebpf_common::maps;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
@@ -57,8 +58,7 @@ fn another_build_constant_or_map_loads_all_programs() {
     assert_eq!(restart(&mut lab, Node::rebuild), all);
     assert_eq!(restart(&mut lab, |node| node.config.control_port += 1), all);
     let remove_map = |node: &mut Node| {
-        let pins = node.config.pin_dir.join(format!("v{}", node.build.layout));
-        std::fs::remove_file(pins.join("ENDPOINTS")).expect("a pinned map");
+        std::fs::remove_file(node.pin(maps::ENDPOINTS)).expect("a pinned map");
     };
     assert_eq!(restart(&mut lab, remove_map), all);
     assert_eq!(restart(&mut lab, |_| {}), 0);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
-use skep_ebpf_common::{LAYOUT, PublishedKey, PublishedValue, RouteKey, RouteValue};
+use skep_ebpf_common::{PublishedKey, PublishedValue, RouteKey, RouteValue, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
@@ -268,7 +268,7 @@ fn announce_flows(lab: &mut Lab) -> usize {
 
 fn routes(lab: &Lab) -> usize {
     let count = |node: &Node| {
-        let pin = node.config.pin_dir.join(format!("v{LAYOUT}/ROUTES"));
+        let pin = node.pin(maps::ROUTES);
         let map = Map::HashMap(MapData::from_pin(pin).expect("pinned"));
         let map: HashMap<_, RouteKey, RouteValue> = map.try_into().expect("typed");
         map.keys().count()
@@ -286,7 +286,7 @@ fn settle(lab: &mut Lab) {
     });
     assert!(has_arrived, "{} of {announced} routes", routes(lab));
     for node in &lab.nodes {
-        let pin = node.config.pin_dir.join(format!("v{LAYOUT}/PUBLISHED"));
+        let pin = node.pin(maps::PUBLISHED);
         let map = Map::HashMap(MapData::from_pin(pin).expect("pinned"));
         let mut map: HashMap<_, PublishedKey, PublishedValue> = map.try_into().expect("typed");
         let ports: Vec<_> = map.iter().collect::<Result<_, _>>().expect("read");

@@ -9,29 +9,21 @@
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLAY};
+use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLAY, OuterHeader};
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 
 use crate::family::Family;
-use crate::maps::{BULK, ENDPOINTS, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni, mesh_vni_forwarded};
+use crate::maps::{
+    BULK, ENDPOINTS, OWN_UNDERLAY, PACKING, PROGRAMS, UNPACKED, data_port_be, mesh_vni, mesh_vni_forwarded,
+};
+use crate::scratch::{ENCAP_LEN, EncapBuffer};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_by_tunnel};
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
-#[map]
-static PACKING: PerCpuArray<EncapBuffer> = PerCpuArray::with_max_entries(1, 0);
-/// The outer header fields of the packet that was just decapsulated. The map is pinned because two programs
-/// share it, and an upgrade replaces them one after the other.
-#[map]
-static UNPACKED: PerCpuArray<OuterHeader> = PerCpuArray::pinned(1, 0);
-
-/// The bytes that encapsulation adds: the outer IP, UDP and VXLAN headers, and the inner Ethernet header.
-const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
 /// The offset of the inner IP header.
 const INNER: usize = L3 + ENCAP_LEN;
 /// The ECN bits of the TOS byte. Both are set for "congestion experienced" (RFC 3168).
@@ -165,15 +157,6 @@ fn own_underlay_be() -> u32 {
     OWN_UNDERLAY.get(0).copied().unwrap_or(0)
 }
 
-/// The outer header fields that `from_overlay` needs after decapsulation.
-#[repr(C)]
-pub struct OuterHeader {
-    is_set: u32,
-    /// Outer source address, host order.
-    pub remote: u32,
-    pub vni: u32,
-}
-
 /// Removes the outer headers and tail-calls `from_overlay`. Returns only if that is not possible.
 #[inline(always)]
 pub fn decapsulate(context: &TcContext) -> Code {
@@ -219,14 +202,6 @@ pub fn take_outer_header() -> Option<&'static OuterHeader> {
     let is_set = buffer.is_set != 0;
     buffer.is_set = 0;
     is_set.then_some(buffer)
-}
-
-/// Scratch space for the route lookup and the outer headers. Header bytes that are always zero are never
-/// written.
-#[repr(C)]
-struct EncapBuffer {
-    fib: FibLookup,
-    head: [u8; L3 + ENCAP_LEN],
 }
 
 /// Encapsulates and transmits a packet for another node. [`UNDECIDED`] means that the packet is unchanged and

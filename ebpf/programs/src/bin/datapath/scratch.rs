@@ -1,6 +1,7 @@
 //! Scratch data about the current packet. The data is kept in a map, because it does not fit on an eBPF
 //! program's stack.
 
+use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
@@ -11,6 +12,7 @@ use skep_ebpf_programs::flow_sampler::Sampler;
 use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::flow_search::Budget;
+use skep_ebpf_programs::packet::L3;
 
 /// The values of `Scratch::return_path`, which says how a response gets back to the packet's sender.
 pub const RETURN_PEER: u32 = 1;
@@ -121,6 +123,17 @@ pub struct PolicyScratch<A> {
     pub is_reply_only: u32,
     /// The drop reason that a rule in audit mode would have caused, or 0. `flow_monitor.rs` reports it.
     pub audited: u32,
+}
+
+/// The bytes that encapsulation adds: the outer IP, UDP and VXLAN headers, and the inner Ethernet header.
+pub const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
+
+/// Scratch space for the route lookup and the outer headers. Header bytes that are always zero are never
+/// written.
+#[repr(C)]
+pub struct EncapBuffer {
+    pub fib: FibLookup,
+    pub head: [u8; L3 + ENCAP_LEN],
 }
 
 /// Sets `now_s`. Only code that handles flows calls this, so other packets avoid the cost.

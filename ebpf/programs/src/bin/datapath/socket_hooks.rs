@@ -11,21 +11,17 @@ use core::ptr::{read_volatile, write_volatile};
 
 use aya_ebpf::Global;
 use aya_ebpf::bindings::{BPF_F_CURRENT_NETNS, bpf_sock_tuple};
-use aya_ebpf::btf_maps::SkStorage;
 use aya_ebpf::helpers::{
     bpf_get_netns_cookie, bpf_set_retval, bpf_sk_lookup_tcp, bpf_sk_lookup_udp, bpf_sk_release,
 };
-use aya_ebpf::macros::{btf_map, cgroup_sock_addr};
+use aya_ebpf::macros::cgroup_sock_addr;
 use aya_ebpf::programs::SockAddrContext;
 use skep_ebpf_common::flow_state::TCP;
-use skep_ebpf_common::{Address, DialedValue, GUARD_MARK, LocalAddressValue, PublishedKey, published};
+use skep_ebpf_common::{Address, GUARD_MARK, LocalAddressValue, PublishedKey, published};
 use skep_ebpf_programs::host_socket_rules::{self, Node};
 
-use crate::maps::{LOCAL_ADDRESSES, PUBLISHED, is_host_placeholder, mesh_address_be};
+use crate::maps::{DIALED, LOCAL_ADDRESSES, PUBLISHED, is_host_placeholder, mesh_address_be};
 
-/// Each socket's original destinations.
-#[btf_map]
-static DIALED: SkStorage<DialedValue> = SkStorage::new();
 /// The cookie that identifies the node's network namespace (SO_NETNS_COOKIE).
 #[unsafe(no_mangle)]
 static NODE_COOKIE: Global<u64> = Global::new(0);

@@ -1,0 +1,201 @@
+//! Declares every eBPF map: its name, type, capacity and pinning. The programs define their maps from this
+//! list, and the loader sizes, pins, checks and opens them from it. To add a map, add one line here.
+
+use crate::map_spec::Capacity::*;
+use crate::map_spec::Pinning::*;
+use crate::map_spec::*;
+use crate::*;
+
+/// Calls a macro with the list of all maps. The names in the list must be in scope where the macro uses them.
+///
+/// - `synced`: `NAME: type, capacity, field;`. These maps are pinned. Each sync makes a map equal to its
+///   field of the loader's `Contents`. A map must come before the maps that refer to it, because entries are
+///   added in this order and removed in the reverse order.
+/// - `shared`: `NAME: type, Capacity, Pinning;`. These are the other maps whose entries user space knows.
+/// - `private`: `NAME: type, capacity;`. Only the programs know the entries, so these maps are not pinned.
+#[macro_export]
+macro_rules! with_maps {
+    ($call:ident) => {
+        $call! {
+            synced {
+                NODES: HashMap<u32, NodeValue>, 16_384, nodes;
+                /// Maps the outer source address of a VXLAN packet to the index of the sending node.
+                PEERS: HashMap<Address, u32>, 16_384, peers;
+                /// The set of all nodes' known addresses. The value is unused. Unlike [`PEERS`], it grants no
+                /// trust.
+                NODE_ADDRESSES: HashMap<Address, u32>, 65_536, node_addresses;
+                NETWORKS: HashMap<u32, NetworkValue>, 16_384, networks;
+                /// The rules of network policy. The capacity is four times the managers' limit on rules
+                /// (`control/orchestrator/src/network/policy.rs`): a rule has up to two entries, and new
+                /// entries are written before the old ones are removed.
+                RULES: HashMap<RuleKey, Ports>, 65_536, rules;
+                WORKLOADS: HashMap<EndpointKey, Workload>, 131_072, workloads;
+                /// The published ports with an allow list, and the `POLICY_` bits of the containers that must
+                /// not use them.
+                RESTRICTED_PORTS: HashMap<PublishedKey, u32>, 65_536, restricted_ports;
+                BACKENDS: HashMap<BackendKey, BackendValue>, 262_144, backends;
+                ENDPOINTS: HashMap<EndpointKey, EndpointValue>, 262_144, endpoints;
+                SOURCES: HashMap<SourceKey, SourceValue>, 16_384, sources;
+                HOST_ALIASES: HashMap<u32, HostAliasValue>, 16_384, host_aliases;
+                ROUTERS: HashMap<EndpointKey, RouterValue>, 16_384, routers;
+                INTERFACES: HashMap<u32, InterfaceValue>, 16_384, interfaces;
+                UPLINKS: HashMap<u32, UplinkValue>, 4096, uplinks;
+                /// This node's own addresses, and the swarm's floating IPs.
+                OWN_ADDRESSES: HashMap<Address, OwnAddressValue>, 4096, own_addresses;
+            }
+            shared {
+                /// This node's underlay address, or 0 if it is not set yet.
+                OWN_UNDERLAY: Array<u32>, Fixed(1), Pinned;
+                /// The TCP port on which containers may read the node's metrics, in network order, or 0 if
+                /// there is none.
+                METRICS_PORT: Array<u32>, Fixed(1), Pinned;
+                /// The liveness mark of each node that is dead, runs without its agent (*silent*), or has
+                /// just recovered. The probe thread writes this map.
+                MARKS: HashMap<u32, u32>, Fixed(16_384), Pinned;
+                HOLDERS: HashMap<Address, HolderValue>, Fixed(1024), Pinned;
+                LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue>, Fixed(4096), Pinned;
+                PUBLISHED: HashMap<PublishedKey, PublishedValue>, Fixed(MAX_PUBLISHED), Pinned;
+                /// The client networks that may connect to restricted published ports, as numbered sets.
+                /// Entries are allocated on demand. The capacity is twice the number of entries that the
+                /// managers allow (`control/orchestrator/src/network/allow_list.rs`), because new sets are
+                /// written before the old ones are removed.
+                ALLOWED: LpmTrie<AllowedKey, u32>, Fixed(131_072), Pinned;
+                /// The banned client networks. The capacity is over twice the managers' limit
+                /// (`control/orchestrator/src/network/deny_list.rs`), because new bans are written before old
+                /// ones are removed.
+                DENIED: LpmTrie<AllowedKey, u32>, Fixed(524_288), Pinned;
+                /// The clients that `DENIED` does not apply to: nodes and trusted proxies.
+                DENY_EXEMPT: LpmTrie<AllowedKey, u32>, Fixed(131_072), Pinned;
+                EGRESS_NETWORKS: LpmTrie<EgressKey, Ports>, Fixed(65_536), Pinned;
+                /// The addresses that DNS names in egress rules have resolved to. The node's DNS server
+                /// writes this map.
+                RESOLVED: HashMap<EgressKey, ResolvedValue>, Fixed(65_536), Inherited;
+                /// A counter that user space increments after each change of the policy. Flows are then
+                /// evaluated again.
+                POLICY_GENERATION: Array<u32>, Fixed(1), Inherited;
+                VIOLATIONS: LruHashMap<ViolationKey, u64>, Fixed(2048), Pinned;
+                ROWS: Array<Row>, Fixed(MAX_ROWS), Pinned;
+                TASKS: Array<TaskValue>, Fixed(MAX_TASKS), Pinned;
+                /// Established flows. Only user space evicts them. Entries are allocated on demand, because
+                /// most nodes have few flows.
+                FLOWS: HashMap<FlowKey, FlowValue>, Flows, Pinned;
+                /// Routes to flows that are not on the node that their hash selects. User space removes
+                /// expired routes.
+                ROUTES: HashMap<RouteKey, RouteValue>, Routes, Inherited;
+                /// Flows that are not established. See [`flow_state::HalfOpen`].
+                HALF_OPEN: LruHashMap<FlowKey, FlowValue>, HalfOpenTcp, Pinned;
+                HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
+                /// The half-open UDP flows that exceed their sender's quota in `HALF_OPEN_UDP`. See
+                /// `UdpQuota` in the programs.
+                HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
+                HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
+                FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Fixed(8_192), Pinned;
+                /// The hashes of TCP connections that the firewall forwards to other hosts. See
+                /// `migration_passthrough.rs`.
+                PASSED_FLOWS: LruHashMap<u32, u32>, Fixed(8_192), Unpinned;
+                /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these
+                /// maps are empty and unused. `HALF_OPEN_BUSY` is left out, so the programs find its flows
+                /// only after user space has copied them.
+                FLOWS_BEFORE: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(FLOWS.name());
+                HALF_OPEN_BEFORE: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN.name());
+                UDP_BEFORE: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN_UDP.name());
+                VIP_BEFORE: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN_VIP.name());
+                FRAGMENTS_BEFORE: HashMap<FragmentKey, FragmentValue>, Fixed(1), Previous(FRAGMENTS.name());
+                /// The switch that activates these programs. During an upgrade it is 0, and the previous
+                /// layout's programs handle the packets. It is 1 once these programs take over.
+                GATE: Array<u32>, Fixed(1), Pinned;
+                /// The time of each VXLAN stream's last large packet, in ms. See `fast_path`.
+                BULK: Array<u32>, Fixed(BULK_SLOTS), Unpinned;
+                /// The queue of received test datagrams that were sent with another node's source address.
+                /// See [`FOREIGN_MAGIC`].
+                FOREIGN: Queue<[u8; FOREIGN_LENGTH]>, Fixed(2048), Pinned;
+                /// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to
+                /// evict flows.
+                PRESSURE: Array<u32>, Fixed(1), Pinned;
+                /// The value is 1 until the first flow needs a substitute (SNAT) client port. While it is 1,
+                /// lookups try only the client's real port.
+                OWN_PORTS: Array<u32>, Fixed(1), Pinned;
+                DROPS: PerCpuArray<u64>, Fixed(DROP_SLOTS), Pinned;
+                COUNTERS: PerCpuArray<u64>, Fixed(COUNTER_SLOTS), Pinned;
+                /// The tail call targets. IPv6 has separate programs, so that it gets a full stack for its
+                /// longer addresses and does not slow IPv4.
+                PROGRAMS: ProgramArray, Fixed(4), Pinned;
+                /// The sampling programs of `flow_monitor.rs`. The map is unpinned on purpose: the kernel
+                /// then clears it when the agent exits, which stops the sampling.
+                WATCH: ProgramArray, Fixed(2), Unpinned;
+                /// The number of the current sampling window. See `ebpf/programs/src/flow_sampler.rs`.
+                SAMPLE_WINDOW: Array<u32>, Fixed(1), Unpinned;
+                /// The packet samples for `skep flows`.
+                SAMPLES: RingBuf, Samples, Unpinned;
+                /// Each socket's original destinations.
+                DIALED: SkStorage<DialedValue>, Fixed(0), Inherited;
+                /// The outer header fields of the packet that was just decapsulated. The map is pinned
+                /// because two programs share it, and an upgrade replaces them one after the other.
+                UNPACKED: PerCpuArray<OuterHeader>, Fixed(1), Pinned;
+            }
+            private {
+                HANDSHAKES: Array<Handshakes>, 1;
+                /// The recent SYNs during a flood.
+                RECENT_SYNS: Array<RecentSyns>, SYN_BUCKETS;
+                /// Outside clients that recently completed a handshake.
+                KNOWN: Array<VerifiedClient>, SYN_BUCKETS;
+                /// The number of UDP flows that were opened in the current second, for each hash bucket of
+                /// sender addresses.
+                OPENED: Array<UdpQuota>, SENDER_BUCKETS;
+                /// Scratch space for data that does not fit on the 512-byte stack. The programs never preempt
+                /// each other on one CPU.
+                WORK: PerCpuArray<Scratch<u32>>, 1;
+                WORK_V6: PerCpuArray<Scratch<Address>>, 1;
+                PACKING: PerCpuArray<EncapBuffer>, 1;
+            }
+        }
+    };
+}
+
+macro_rules! constants {
+    (
+        synced { $($(#[$synced_doc:meta])* $synced:ident: $synced_type:ty, $entries:expr, $field:ident;)+ }
+        shared { $($(#[$shared_doc:meta])* $shared:ident: $shared_type:ty, $capacity:expr, $pinning:expr;)+ }
+        private { $($(#[$private_doc:meta])* $private:ident: $private_type:ty, $slots:expr;)+ }
+    ) => {
+        $(constants!($(#[$synced_doc])* $synced: $synced_type, Fixed($entries), Pinned);)+
+        $(constants!($(#[$shared_doc])* $shared: $shared_type, $capacity, $pinning);)+
+        $(constants!($(#[$private_doc])* $private: Map<(), ()>, Fixed($slots), Unpinned);)+
+
+        /// All maps.
+        pub const ALL: &[MapSpec] = &[$($synced.spec,)+ $($shared.spec,)+ $($private.spec,)+];
+    };
+    ($(#[$doc:meta])* $name:ident: $type:ty, $capacity:expr, $pinning:expr) => {
+        $(#[$doc])*
+        pub const $name: $type = Map::new(stringify!($name), $capacity, $pinning);
+    };
+}
+with_maps!(constants);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_differ_in_the_kernel() {
+        for map in ALL {
+            let namesakes = ALL
+                .iter()
+                .filter(|other| other.kernel_name() == map.kernel_name());
+            assert_eq!(namesakes.count(), 1, "{}", map.name);
+        }
+    }
+
+    #[test]
+    fn a_previous_table_has_the_entries_of_its_pinned_original() {
+        let pairs = ALL.iter().filter_map(|map| match map.pinning {
+            Previous(name) => Some((map, ALL.iter().find(|original| original.name == name).unwrap())),
+            _ => None,
+        });
+        assert_ne!(pairs.clone().count(), 0);
+        for (map, original) in pairs {
+            assert!(original.is_pinned(), "{}", original.name);
+            assert_eq!(map.entry_size, original.entry_size, "{}", map.name);
+        }
+    }
+}
