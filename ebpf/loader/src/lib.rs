@@ -25,7 +25,7 @@ pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
     ADDRESS_LIFETIME_S, CONFINED_MARK, DropReason, ECHO_PAYLOAD, ETHERTYPE_TEST, FOREIGN_LENGTH,
     FOREIGN_MAGIC, GATEWAY_MAC, GUARD_MARK, MAX_PORT_RANGES, MAX_ROUTED_NETWORKS, PLACEHOLDERS,
-    PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, RuleKey, TUNNEL_ADDRESSES, ViolationKey, Workload,
-    published,
+    PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, Redirect, RuleKey, TUNNEL_ADDRESSES, ViolationKey,
+    Workload, published,
 };
 pub use tables::*;

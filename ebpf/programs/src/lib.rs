@@ -6,7 +6,8 @@
 //! [`response`] and [`neighbour`] build replies. [`invalid_packets`] finds invalid packets, and
 //! [`flood_detection`] detects SYN floods. [`mesh`] chooses a task. [`flow_sampler`] samples packets for
 //! `skep flows`. [`host_socket_rules`] decides how the node's own processes connect to published ports, and
-//! which ports they cannot bind.
+//! which ports they cannot bind. [`verdict`] says what happens to a packet, and [`policy_decision`] whether a
+//! connection is allowed. [`scalar`] passes both between eBPF functions.
 #![no_std]
 
 pub mod checksum;
@@ -21,4 +22,7 @@ pub mod nat;
 pub mod neighbour;
 pub mod packet;
 pub mod parse;
+pub mod policy_decision;
 pub mod response;
+pub mod scalar;
+pub mod verdict;

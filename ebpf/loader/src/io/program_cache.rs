@@ -92,8 +92,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
-    // Collect the ids of the maps that have a pin. Maps must be compared by id, because a program may still use
-    // a map whose pin was removed or replaced.
+    // Collect the ids of the maps that have a pin. Maps must be compared by id, because a program may still
+    // use a map whose pin was removed or replaced.
     let pinned: BTreeSet<u32> = maps::ALL
         .iter()
         .filter_map(|map| Some(MapInfo::from_pin(pins.join(map.name)).ok()?.id()))

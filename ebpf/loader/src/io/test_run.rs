@@ -6,7 +6,7 @@ use std::time::Duration;
 use aya::Ebpf;
 use aya::programs::{ProgramError, TestRun, TestRunOptions};
 use skep_common::chain;
-use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
+use skep_ebpf_common::{DropReason, Outcome, Redirect};
 
 use crate::io::program_loader::{self, ObjectError, Program};
 
@@ -50,10 +50,9 @@ pub struct TestPacket<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Pass,
-    /// The packet was redirected. `how` is a `REDIRECT_` value. For tunnels, `vni` and `remote` are the VNI
-    /// and the outer address.
+    /// The packet was redirected. For tunnels, `vni` and `remote` are the VNI and the outer address.
     Redirect {
-        how: u32,
+        how: Redirect,
         ifindex: u32,
         vni: u32,
         remote: u32,
@@ -104,16 +103,15 @@ pub fn run(
         verdict: cb(0),
         reason: cb(1),
     };
-    let verdict = match cb(0) {
-        VERDICT_PASS => Verdict::Pass,
-        VERDICT_REDIRECT => Verdict::Redirect {
-            how: cb(1),
+    let verdict = match Outcome::from_number(cb(0)).ok_or_else(invalid_verdict)? {
+        Outcome::Passed => Verdict::Pass,
+        Outcome::Redirected => Verdict::Redirect {
+            how: Redirect::from_number(cb(1)).ok_or_else(invalid_verdict)?,
             ifindex: cb(2),
             vni: cb(3),
             remote: cb(4),
         },
-        VERDICT_DROP => Verdict::Drop(DropReason::from_number(cb(1)).ok_or_else(invalid_verdict)?),
-        _ => return Err(invalid_verdict()),
+        Outcome::Dropped => Verdict::Drop(DropReason::from_number(cb(1)).ok_or_else(invalid_verdict)?),
     };
     Ok(TestOutcome {
         verdict,

@@ -60,7 +60,7 @@ fn large_packets_use_fast_path_only_to_a_leaf() {
     let mut lab = lab();
     let endpoint = lab.containers[0].endpoints[0].local.expect("local");
     let delivered = Verdict::Redirect {
-        how: 1,
+        how: Redirect::Peer,
         ifindex: endpoint.ifindex,
         vni: 0,
         remote: 0,

@@ -114,7 +114,7 @@ fn uplink(lab: &mut Lab, frame: &Frame) -> TestOutcome {
     run(lab, Program::Uplink, &frame.bytes())
 }
 
-fn out(how: u32, ifindex: u32) -> Verdict {
+fn out(how: Redirect, ifindex: u32) -> Verdict {
     Verdict::Redirect {
         how,
         ifindex,
@@ -125,7 +125,7 @@ fn out(how: u32, ifindex: u32) -> Verdict {
 
 fn tunnel(lab: &Lab, node: u32) -> Verdict {
     Verdict::Redirect {
-        how: 4,
+        how: Redirect::Tunnel,
         ifindex: lab.nodes[0].config.vxlan_ifindex,
         vni: 1,
         remote: u32::from(node_address(node)),
@@ -161,7 +161,7 @@ fn active_node_replies_to_arp_while_lease_is_valid() {
         set_active_node(&mut lab, node, until);
         let outcome = run(&mut lab, Program::Uplink, &request);
         if held {
-            assert_eq!(outcome.verdict, out(3, lab.nodes[0].uplink));
+            assert_eq!(outcome.verdict, out(Redirect::Plain, lab.nodes[0].uplink));
             let bytes = outcome.bytes;
             assert_eq!(
                 (&bytes[..6], &bytes[6..12]),
@@ -200,9 +200,9 @@ fn every_node_accepts_packets_to_floating_ip() {
     for (node, until) in [(None, None), (Some(2), None), (Some(1), Some(LEASE))] {
         set_active_node(&mut lab, node, until);
         let outcome = uplink(&mut lab, &client(SHARED, TCP, 8080));
-        assert_eq!(outcome.verdict, out(1, veth));
+        assert_eq!(outcome.verdict, out(Redirect::Peer, veth));
         let echo = uplink(&mut lab, &client(SHARED, ICMP, 0));
-        assert_eq!(echo.verdict, out(3, uplink_ifindex));
+        assert_eq!(echo.verdict, out(Redirect::Plain, uplink_ifindex));
         let echo = Frame::read(&echo.bytes);
         assert_eq!(
             (echo.source, echo.destination, echo.source_port),
@@ -262,7 +262,7 @@ fn dedicated_address_serves_only_its_ports() {
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     assert_eq!(
         uplink(&mut lab, &client(DEDICATED, TCP, 8083)).verdict,
-        out(1, veth)
+        out(Redirect::Peer, veth)
     );
     for (address, port) in [(DEDICATED, 8080), (SHARED, 8083)] {
         let outcome = uplink(&mut lab, &client(address, TCP, port));
@@ -280,7 +280,7 @@ fn dedicated_address_serves_only_its_ports() {
         source_port: 40_001,
         ..client(DEDICATED, TCP, 8084)
     };
-    assert_eq!(uplink(&mut lab, &other_client).verdict, out(1, veth));
+    assert_eq!(uplink(&mut lab, &other_client).verdict, out(Redirect::Peer, veth));
     let elsewhere = uplink(&mut lab, &client(SHARED, TCP, 8084)).verdict;
     assert_eq!(elsewhere, tunnel(&lab, 2));
 }
@@ -291,7 +291,7 @@ fn replies_leave_through_current_active_node() {
     uplink(&mut lab, &client(SHARED, TCP, 8080));
     let response = reply(40_000).bytes();
     let uplink_ifindex = lab.nodes[0].uplink;
-    let here = out(2, uplink_ifindex);
+    let here = out(Redirect::Neighbour, uplink_ifindex);
     let mut seen = |node, until| {
         set_active_node(&mut lab, node, until);
         let outcome = run(&mut lab, Program::Container, &response);
@@ -342,7 +342,7 @@ fn replies_use_entry_node_if_active_node_is_unknown() {
         .expect("write");
     }
     let outcome = run(&mut lab, Program::Container, &response);
-    assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
+    assert_eq!(outcome.verdict, out(Redirect::Neighbour, lab.nodes[0].uplink));
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn replies_from_other_addresses_use_entry_node() {
     set_active_node(&mut lab, Some(2), None);
     uplink(&mut lab, &client(node_address(1), TCP, 8080));
     let outcome = run(&mut lab, Program::Container, &reply(40_000).bytes());
-    assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
+    assert_eq!(outcome.verdict, out(Redirect::Neighbour, lab.nodes[0].uplink));
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn direct_replies_leave_by_the_route() {
         .expect("forwarding");
     uplink(&mut lab, &client(SHARED, TCP, 8081));
     let outcome = run(&mut lab, Program::Container, &reply(40_000).bytes());
-    assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
+    assert_eq!(outcome.verdict, out(Redirect::Neighbour, lab.nodes[0].uplink));
     let left = Frame::read(&outcome.bytes);
     assert_eq!((left.source, left.source_port), (SHARED, 8081));
     // Without a route, the reply takes the usual path.
@@ -387,7 +387,7 @@ fn local_port_uses_only_local_tasks() {
             source_port: 50_000 + source_port,
             ..client(SHARED, TCP, 8082)
         };
-        assert_eq!(uplink(&mut lab, &frame).verdict, out(1, veth));
+        assert_eq!(uplink(&mut lab, &frame).verdict, out(Redirect::Peer, veth));
     }
 }
 
@@ -436,7 +436,7 @@ fn colliding_flows_get_substitute_client_port() {
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     uplink(&mut lab, &client(SHARED, TCP, 8080));
     let outcome = uplink(&mut lab, &client(SHARED, TCP, 8081));
-    assert_eq!(outcome.verdict, out(1, veth));
+    assert_eq!(outcome.verdict, out(Redirect::Peer, veth));
     let seen = Frame::read(&outcome.bytes);
     let substitute_port = |number| {
         let dialed_be = u32::from_ne_bytes(SHARED.octets());

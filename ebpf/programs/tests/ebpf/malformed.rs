@@ -247,7 +247,7 @@ fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
 }
 
 /// A verdict without its destination: the kind of a redirect, or the reason of a drop.
-type Kind = (&'static str, Option<u32>, Option<DropReason>);
+type Kind = (&'static str, Option<Redirect>, Option<DropReason>);
 
 fn kind(verdict: Verdict) -> Kind {
     match verdict {

@@ -17,10 +17,6 @@ use crate::packets::{ICMP, TCP, UDP};
 const MESH_VNI: u32 = 1;
 /// UDP port of VXLAN.
 const TUNNEL_PORT: u16 = 4789;
-const PEER: u32 = 1;
-const NEIGH: u32 = 2;
-const PLAIN: u32 = 3;
-const TUNNEL: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Flow {
@@ -202,7 +198,7 @@ fn drop(reason: DropReason) -> Allowed {
     vec![Verdict::Drop(reason)]
 }
 
-fn redirect(how: u32, ifindex: u32) -> Verdict {
+fn redirect(how: Redirect, ifindex: u32) -> Verdict {
     Verdict::Redirect {
         how,
         ifindex,
@@ -302,7 +298,7 @@ impl Reference {
         if arp[7] != 1 || target == sender || !(is_there || is_for_client) {
             return drop(DropReason::ArpUnknown);
         }
-        vec![redirect(PEER, ifindex)]
+        vec![redirect(Redirect::Peer, ifindex)]
     }
 
     /// Returns all ports that a fragment may have. The list is empty if the first fragment never arrived.
@@ -390,7 +386,10 @@ impl Reference {
         match (served, packet.can_be_translated()) {
             (false, _) => Vec::new(),
             (true, false) => drop(DropReason::RewriteFailed),
-            (true, true) => vec![redirect(NEIGH, self.uplink), redirect(PLAIN, self.host)],
+            (true, true) => vec![
+                redirect(Redirect::Neighbour, self.uplink),
+                redirect(Redirect::Plain, self.host),
+            ],
         }
     }
 
@@ -438,7 +437,7 @@ impl Reference {
             return drop(DropReason::NoSuchEndpoint);
         };
         if let Some(local) = endpoint.local {
-            let mut allowed = vec![redirect(PEER, local.ifindex)];
+            let mut allowed = vec![redirect(Redirect::Peer, local.ifindex)];
             // The packet may be a reply to a client of its service's VIP.
             if !packet.can_be_translated() {
                 allowed.extend(drop(DropReason::RewriteFailed));
@@ -453,7 +452,7 @@ impl Reference {
 
     fn tunnel(&self, vni: u32, node: u32) -> Verdict {
         Verdict::Redirect {
-            how: TUNNEL,
+            how: Redirect::Tunnel,
             ifindex: self.vxlan,
             vni,
             remote: u32::from(node_address(node)),
@@ -469,7 +468,7 @@ impl Reference {
         backends: &[Ipv4Addr],
     ) -> Allowed {
         if packet.is_echo_request {
-            return vec![redirect(PEER, ifindex)];
+            return vec![redirect(Redirect::Peer, ifindex)];
         }
         if ![TCP, UDP].contains(&packet.flow.protocol) {
             return drop(DropReason::UnsupportedProtocol);
@@ -512,8 +511,13 @@ impl Reference {
         let syn = packet.carried == TCP && packet.opens();
         let mut allowed = self.published(packet, segment, vec![Verdict::Pass], vec![Verdict::Pass]);
         let is_tasks = |verdict: &Verdict| {
-            matches!(verdict, Verdict::Redirect { how: PEER, .. })
-                || *verdict == Verdict::Drop(DropReason::RewriteFailed)
+            matches!(
+                verdict,
+                Verdict::Redirect {
+                    how: Redirect::Peer,
+                    ..
+                }
+            ) || *verdict == Verdict::Drop(DropReason::RewriteFailed)
         };
         // There may be too many of them.
         if syn && allowed.iter().any(is_tasks) {
@@ -530,7 +534,7 @@ impl Reference {
         if arp[7] != 1 || !is_placeholder(target) {
             return drop(DropReason::ArpUnknown);
         }
-        vec![redirect(PLAIN, self.host)]
+        vec![redirect(Redirect::Plain, self.host)]
     }
 
     fn host(&mut self, frame: &[u8], segment: u32) -> Allowed {
@@ -601,7 +605,7 @@ impl Reference {
                 .find(|entry| v4(entry.address) == task);
             let local = ingress.and_then(|entry| entry.local).expect("a local task");
             allowed.extend(if packet.can_be_translated() {
-                vec![redirect(PEER, local.ifindex)]
+                vec![redirect(Redirect::Peer, local.ifindex)]
             } else {
                 drop(DropReason::RewriteFailed)
             });

@@ -40,7 +40,7 @@ enum Expect {
     /// Through the tunnel to node 2.
     Tunnel(u32),
     /// Back out of the interface that it came from, with this kind of redirect.
-    Back(u32),
+    Back(Redirect),
     Drop(DropReason),
 }
 
@@ -174,7 +174,7 @@ fn east_west() -> Vec<Case> {
         case(
             "echo to a VIP",
             container_frame(HERE, VIP_NONE, ICMP, 0),
-            Expect::Back(1),
+            Expect::Back(Redirect::Peer),
             |out| {
                 assert_eq!(
                     (out.source, out.destination, out.source_port),
@@ -477,14 +477,14 @@ fn packets_get_expected_verdicts() {
                 let at_ingress = matches!(case.from, From::Uplink | From::Host);
                 let endpoint = &lab.containers[at].endpoints[usize::from(at_ingress)];
                 Verdict::Redirect {
-                    how: 1,
+                    how: Redirect::Peer,
                     ifindex: endpoint.local.expect("local").ifindex,
                     vni: 0,
                     remote: 0,
                 }
             }
             Expect::Tunnel(vni) => Verdict::Redirect {
-                how: 4,
+                how: Redirect::Tunnel,
                 ifindex: lab.nodes[0].config.vxlan_ifindex,
                 vni,
                 remote: u32::from(node_address(2)),

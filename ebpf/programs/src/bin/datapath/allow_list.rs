@@ -5,17 +5,17 @@
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};
 use skep_ebpf_programs::headers::{FORM_ERROR, TCP, TCP_RST};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::link_layer::is_secondary;
 use crate::maps::{ALLOWED, PEERS};
 use crate::scratch::Scratch;
-use crate::verdict::{Code, UNDECIDED, drop, refuse};
 
 /// Checks the client against the port's allow list. Runs on the entry node, for each packet to a port with
 /// such a list.
 #[inline(never)]
-pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
+pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Verdict {
     let headers = &scratch.headers;
     // Check the flow's source instead of the source in the IP header, because the packet may be an ICMP error
     // from a router.
@@ -25,26 +25,26 @@ pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
         address,
     };
     if ALLOWED.get(Key::new(AllowedKey::BITS, key)).is_some() {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     // SAFETY: only the entry's presence matters.
     if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     reject(scratch, DropReason::NotAllowed)
 }
 
 /// Returns the verdict for a packet of a client that may not connect.
 #[inline(always)]
-pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Code {
+pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Verdict {
     let headers = &scratch.headers;
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
-        return drop(reason);
+        return Verdict::drop(reason);
     }
     // Let the client's resets through. Its other segments are refused with a reset below. The client responds
     // with a reset of its own, which must reach the task to close the connection there.
     if headers.tcp_flags & TCP_RST != 0 {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
-    refuse(reason)
+    Verdict::refuse(reason)
 }

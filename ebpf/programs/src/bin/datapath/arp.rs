@@ -8,20 +8,20 @@ use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::packet::Packet;
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::response::arp_reply;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_host_placeholder, resolver_be};
 use crate::router_containers::{arp_mac, arp_sender};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, out_of};
-use crate::verdict::{Code, PASS, drop};
 
 /// Handles ARP from a container. `scratch.network` must be the interface's network. ARP probes (RFC 5227) and
 /// announcements are dropped: they detect address conflicts, which cannot occur here.
 #[inline(never)]
-pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
+pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let Some(arp) = parse::arp(skb) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     let key = SourceKey {
         container: scratch.container,
@@ -29,15 +29,15 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     };
     // SAFETY: the value consists of plain numbers.
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
-        return drop(DropReason::SpoofedArp);
+        return Verdict::drop(DropReason::SpoofedArp);
     };
     let network = source.network;
     let own = is_own_mac(scratch.container, arp.sender_mac, arp.sender_be);
     if !own {
-        return drop(DropReason::SpoofedArp);
+        return Verdict::drop(DropReason::SpoofedArp);
     }
     if !arp.request || arp.target_be == arp.sender_be {
-        return drop(DropReason::ArpUnknown);
+        return Verdict::drop(DropReason::ArpUnknown);
     }
     // Answer every request from the task's ingress address, whatever its target. The task replies to clients
     // of published ports from that address. A client may have an address inside one of the task's subnets,
@@ -49,11 +49,11 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
         && !is_neighbour(network, arp.target_be)
         && !is_neighbour(scratch.network, arp.target_be)
     {
-        return drop(DropReason::ArpUnknown);
+        return Verdict::drop(DropReason::ArpUnknown);
     }
     let mac = arp_mac(scratch.network, arp.target_be);
     if skb.store(0, &arp_reply(&arp, mac)).is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
     into_peer(skb, ifindex)
@@ -71,15 +71,15 @@ fn is_neighbour(network: u32, target_be: u32) -> bool {
 /// Handles ARP from the node itself. Answers only for the link-local addresses that stand for published
 /// ports: the mesh address and the placeholders.
 #[inline(never)]
-pub fn from_host(skb: &mut Skb) -> Code {
+pub fn from_host(skb: &mut Skb) -> Verdict {
     let Some(arp) = parse::arp(skb) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     if !arp.request || !is_host_placeholder(arp.target_be) {
-        return drop(DropReason::ArpUnknown);
+        return Verdict::drop(DropReason::ArpUnknown);
     }
     if skb.store(0, &arp_reply(&arp, GATEWAY_MAC)).is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
     out_of(skb, ifindex)
@@ -88,19 +88,19 @@ pub fn from_host(skb: &mut Skb) -> Code {
 /// Handles ARP from outside. Only the active node answers for a floating IP, and only during its lease. So a
 /// node without a running agent stops answering, even if its stack still has the address.
 #[inline(never)]
-pub fn from_uplink(skb: &mut Skb) -> Code {
+pub fn from_uplink(skb: &mut Skb) -> Verdict {
     let Some(arp) = parse::arp(skb) else {
-        return PASS;
+        return Verdict::PASS;
     };
     if !arp.request {
-        return PASS;
+        return Verdict::PASS;
     }
     // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     let Some(own) = (unsafe { OWN_ADDRESSES.get(Address::v4(arp.target_be)) }) else {
-        return PASS;
+        return Verdict::PASS;
     };
     if own.flags & OWN_INGRESS == 0 {
-        return PASS;
+        return Verdict::PASS;
     }
     let mac = own.mac;
     let own_ifindex = own.ifindex;
@@ -108,14 +108,14 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     let announced = arp.sender_be == arp.target_be;
     if announced && !held {
         // This is another node's gratuitous ARP. The stack must see it to update its neighbour table.
-        return PASS;
+        return Verdict::PASS;
     }
     let ifindex = skb.ifindex();
     if announced || !held || own_ifindex != ifindex {
-        return drop(DropReason::IngressArp);
+        return Verdict::drop(DropReason::IngressArp);
     }
     if skb.store(0, &arp_reply(&arp, mac)).is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     out_of(skb, ifindex)
 }

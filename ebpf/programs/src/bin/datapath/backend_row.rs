@@ -45,7 +45,7 @@ fn number<A: Family>(scratch: &Scratch<A>, other: bool) -> u32 {
 global! {
     /// Ranks the tasks in one version of the port's task list, and stores the result in `scratch.ranking`. If
     /// `other` is 1, ranks them for the row that the opposite affinity setting would select.
-    pub fn rank(scratch, version, other) = rank_version
+    pub fn rank(scratch, version: u32, other: u32) -> u32 = rank_version
 }
 
 #[inline(always)]
@@ -69,7 +69,7 @@ fn rank_version<A: Family>(scratch: &mut Scratch<A>, version: u32, other: u32) -
 global! {
     /// Returns the latest version of the task list, up to `version`, in which a node may have left the
     /// packet's row (its ranked list of tasks). See `History::last_eviction`.
-    pub fn last_eviction(scratch, version) = find_last_eviction
+    pub fn last_eviction(scratch, version: u32) -> u32 = find_last_eviction
 }
 
 #[inline(always)]

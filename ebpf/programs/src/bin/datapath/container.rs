@@ -10,8 +10,10 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
+use skep_ebpf_programs::policy_decision::LocalEnds;
+use skep_ebpf_programs::verdict::Verdict;
 
-use crate::family::{Family, NEIGHBOUR};
+use crate::family::Family;
 use crate::headers::{read_headers, translate};
 use crate::maps::{
     ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, SOURCES, control_port_be,
@@ -20,29 +22,28 @@ use crate::maps::{
 use crate::scratch::{RETURN_PEER, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
-use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{arp, flows, gwbridge, mesh, policy, router_containers, transmit, vip};
 
 const DNS_PORT: u16 = 53;
-const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
+const FOREIGN_SOURCE: Verdict = Verdict::drop(DropReason::SpoofedAddress);
 
 /// Handles one packet from a container. The callback `handle_neighbour` handles ARP or neighbour discovery.
 #[inline(always)]
 pub fn run<A: Family>(
     skb: &mut Skb,
     scratch: &mut Scratch<A>,
-    handle_neighbour: impl Fn(&mut Skb, &mut Scratch<A>) -> Code,
-) -> Code {
+    handle_neighbour: impl Fn(&mut Skb, &mut Scratch<A>) -> Verdict,
+) -> Verdict {
     match admit(skb, scratch) {
-        UNDECIDED => {}
-        NEIGHBOUR => return handle_neighbour(skb, scratch),
+        Verdict::UNDECIDED => {}
+        Verdict::NEIGHBOUR => return handle_neighbour(skb, scratch),
         FOREIGN_SOURCE if A::KEY_BIT == 0 => {
             return router_containers::from_container(skb, scratch, FOREIGN_SOURCE);
         }
-        code => return code,
+        verdict => return verdict,
     }
     if !flows::fragment_ports(scratch) {
-        return drop(DropReason::FragmentUnknown);
+        return Verdict::drop(DropReason::FragmentUnknown);
     }
     if A::KEY_BIT == 0 && scratch.headers.destination_be.address() == Address::v4(resolver_be()) {
         return to_resolver(skb, scratch);
@@ -52,10 +53,10 @@ pub fn run<A: Family>(
 
 /// Identifies and validates the sender. Sets the headers, container, network and source VIP in `scratch`.
 #[inline(never)]
-fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     // SAFETY, here and below: values are plain numbers that user space replaces as a whole.
     let Some(interface) = (unsafe { INTERFACES.get(skb.ifindex() | A::KEY_BIT) }) else {
-        return drop(A::unknown(skb.ifindex()));
+        return Verdict::drop(A::unknown(skb.ifindex()));
     };
     scratch.container = interface.container;
     scratch.network = interface.network;
@@ -64,15 +65,15 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.return_path = RETURN_PEER;
     scratch.policy.audited = 0;
     let Some(ethernet) = parse::ethernet(skb) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     match ethernet.ethertype {
         ethertype if ethertype == A::ETHERTYPE => {}
-        ETHERTYPE_ARP => return NEIGHBOUR,
-        _ => return drop(DropReason::UnsupportedProtocol),
+        ETHERTYPE_ARP => return Verdict::NEIGHBOUR,
+        _ => return Verdict::drop(DropReason::UnsupportedProtocol),
     }
     if read_headers(skb, scratch) == 0 {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     }
     let source_be = scratch.headers.source_be;
     let destination_be = scratch.headers.destination_be;
@@ -81,11 +82,11 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         ethernet.source,
         source_be.likely_tail(interface),
     ) {
-        return drop(DropReason::SpoofedMac);
+        return Verdict::drop(DropReason::SpoofedMac);
     }
-    let kind = A::classify(&scratch.headers);
-    if kind != UNDECIDED {
-        return kind;
+    let verdict = A::classify(&scratch.headers);
+    if verdict != Verdict::UNDECIDED {
+        return verdict;
     }
     let is_primary_source = source_be == A::of(&interface.address);
     if is_primary_source {
@@ -96,20 +97,20 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         return FOREIGN_SOURCE;
     }
     if let Some(reason) = invalid_reason(&scratch.headers) {
-        return drop(reason);
+        return Verdict::drop(reason);
     }
     // The overlay does not flood multicast or broadcast.
     if destination_be.is_multicast() {
-        return drop(DropReason::UnsupportedProtocol);
+        return Verdict::drop(DropReason::UnsupportedProtocol);
     }
-    UNDECIDED
+    Verdict::UNDECIDED
 }
 
 /// Handles a packet to the resolver's address, on any network. That address belongs to the node, so only DNS
 /// and the metrics port are allowed. Otherwise, containers could reach all ports of the node through it.
 /// Other traffic must use the node's real addresses, where the firewall and `is_for_control` apply.
 #[inline(always)]
-fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let headers = &scratch.headers;
     let port_be = headers.tuple.destination_port_be;
     let is_dns = port_be == DNS_PORT.to_be();
@@ -127,17 +128,17 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     // The port was taken from `tuple`. In an ICMP error, `tuple` comes from the quoted packet and may have
     // any address, so also check that its destination is the resolver.
     if !is_open || headers.tuple.destination_be != headers.destination_be {
-        return refuse(DropReason::NotForResolver);
+        return Verdict::refuse(DropReason::NotForResolver);
     }
     // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
     if !is_dns && scratch.policy.flags != 0 {
-        let code = policy::leaving(skb, scratch);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::leaving(skb, scratch);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     skb.set_for_this_host();
-    PASS
+    Verdict::PASS
 }
 
 /// Looks up the packet's source address, which may belong to another interface of the same container. Returns
@@ -172,15 +173,15 @@ fn enter<A: Family>(scratch: &mut Scratch<A>, network: &NetworkValue) {
 }
 
 #[inline(always)]
-fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let flags = scratch.network_flags;
     let destination_be = scratch.headers.destination_be;
     let inside = scratch.inside != 0;
     if flags & NETWORK_INGRESS != 0 {
         let source_be = scratch.headers.tuple.source_be;
-        let code = mesh::reply(skb, scratch, source_be);
-        if code != UNDECIDED {
-            return code;
+        let verdict = mesh::reply(skb, scratch, source_be);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     } else if !inside && !scratch.ingress_be.is_none() && scratch.headers.protocol == UDP {
         // This may be a reply to a client of a published port, although its source is not the container's
@@ -189,9 +190,9 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         let network = scratch.network;
         let ingress_be = scratch.ingress_be;
         scratch.network = scratch.ingress_network;
-        let code = mesh::reply(skb, scratch, ingress_be);
-        if code != UNDECIDED {
-            return code;
+        let verdict = mesh::reply(skb, scratch, ingress_be);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
         scratch.network = network;
     }
@@ -200,39 +201,39 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         return to_neighbour(skb, scratch);
     }
     if A::KEY_BIT == 0 && router_containers::has_next_hop(skb) {
-        let code = router_containers::from_container(skb, scratch, UNDECIDED);
-        if code != UNDECIDED {
-            return code;
+        let verdict = router_containers::from_container(skb, scratch, Verdict::UNDECIDED);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if flags & NETWORK_INTERNAL != 0 {
-        return drop(DropReason::InternalNetwork);
+        return Verdict::drop(DropReason::InternalNetwork);
     }
     if is_for_control(scratch) {
-        return refuse(DropReason::ControlPort);
+        return Verdict::refuse(DropReason::ControlPort);
     }
     // Refuse packets that the host would route to another local container. Isolation must not depend on the
     // firewall, which other programs may flush.
     let ifindex = transmit::route(skb, scratch.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
-        return refuse(DropReason::OtherNetwork);
+        return Verdict::refuse(DropReason::OtherNetwork);
     }
     // `ifindex` is 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse the
     // packet, so that the client falls back to IPv4 at once.
     if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
-        return refuse(DropReason::NoWayOut);
+        return Verdict::refuse(DropReason::NoWayOut);
     }
     if scratch.policy.flags != 0 {
-        let code = policy::leaving(skb, scratch);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::leaving(skb, scratch);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     skb.set_for_this_host();
     if ifindex == 0 || destination_be == scratch.gateway_be {
         return gwbridge::to_host(skb, scratch);
     }
-    PASS
+    Verdict::PASS
 }
 
 #[inline(always)]
@@ -264,10 +265,10 @@ fn is_node<A: Family>(address_be: A) -> bool {
 
 /// Sends the packet to another address in the same network.
 #[inline(always)]
-fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let destination_be = scratch.headers.destination_be;
     let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
-        return drop(DropReason::NoSuchEndpoint);
+        return Verdict::drop(DropReason::NoSuchEndpoint);
     };
     if endpoint.kind == ENDPOINT_VIP {
         let backends = endpoint.backends;
@@ -277,32 +278,32 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
     if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
-        let code = policy::between(scratch, policy::local_ends(ifindex), false);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), false);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if ifindex == 0 {
         return to_remote(skb, scratch, destination_be, node);
     }
     if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
 
 /// Sends the packet to an endpoint on another node, without translation.
 #[inline(always)]
-fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Code {
+fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Verdict {
     // Check that the packet can be sent before rewriting it, because an error reply needs the original source
     // MAC.
     let remote = remote_of(scratch, node);
     if remote == 0 {
-        return refuse(DropReason::DeadNode);
+        return Verdict::refuse(DropReason::DeadNode);
     }
     if is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = scratch.gateway_be;
-        return TOO_BIG;
+        return Verdict::TOO_BIG;
     }
     through_tunnel(skb, scratch, address_be, remote)
 }

@@ -9,14 +9,10 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::neighbour::is_discovery;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{INTERFACES, WORK, WORK_V6, is_host_placeholder};
 use crate::scratch::Scratch;
-use crate::verdict::{Code, UNDECIDED, drop};
-
-/// The result of `classify` for ARP and neighbour discovery packets, which `arp.rs` and `neighbour.rs`
-/// answer.
-pub const NEIGHBOUR: Code = 3;
 
 pub trait Family: Ip + 'static {
     /// The bit that marks this address family in map keys: `KEY_V6` for IPv6, or 0 for IPv4.
@@ -45,9 +41,9 @@ pub trait Family: Ip + 'static {
     fn set_route(params: &mut FibLookup, source: Self, destination: Self);
     /// The drop reason for an interface that has no entry for this family.
     fn unknown(ifindex: u32) -> DropReason;
-    /// Returns [`NEIGHBOUR`] for neighbour discovery, a drop for unsupported packets, and [`UNDECIDED`]
-    /// otherwise.
-    fn classify(headers: &Headers<Self>) -> Code;
+    /// Returns [`Verdict::NEIGHBOUR`] for neighbour discovery, a drop for unsupported packets, and
+    /// [`Verdict::UNDECIDED`] otherwise.
+    fn classify(headers: &Headers<Self>) -> Verdict;
 }
 
 impl Family for u32 {
@@ -95,8 +91,8 @@ impl Family for u32 {
     }
 
     #[inline(always)]
-    fn classify(_headers: &Headers<Self>) -> Code {
-        UNDECIDED
+    fn classify(_headers: &Headers<Self>) -> Verdict {
+        Verdict::UNDECIDED
     }
 }
 
@@ -161,13 +157,13 @@ impl Family for Address {
 
     /// Drops multicast. Containers send multicast listener reports, but the overlay has no multicast routers.
     #[inline(always)]
-    fn classify(headers: &Headers<Self>) -> Code {
+    fn classify(headers: &Headers<Self>) -> Verdict {
         if is_discovery(headers) {
-            NEIGHBOUR
+            Verdict::NEIGHBOUR
         } else if headers.destination_be.is_multicast() {
-            drop(DropReason::UnsupportedProtocol)
+            Verdict::drop(DropReason::UnsupportedProtocol)
         } else {
-            UNDECIDED
+            Verdict::UNDECIDED
         }
     }
 }

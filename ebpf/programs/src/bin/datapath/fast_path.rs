@@ -14,6 +14,7 @@ use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLA
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{
@@ -22,7 +23,6 @@ use crate::maps::{
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_by_tunnel};
-use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 /// The offset of the inner IP header.
 const INNER: usize = L3 + ENCAP_LEN;
@@ -159,14 +159,14 @@ fn own_underlay_be() -> u32 {
 
 /// Removes the outer headers and tail-calls `from_overlay`. Returns only if that is not possible.
 #[inline(always)]
-pub fn decapsulate(context: &TcContext) -> Code {
+pub fn decapsulate(context: &TcContext) -> Verdict {
     let mut skb = Skb::new(context.skb.skb);
     let Some(buffer) = UNPACKED.get_ptr_mut(0) else {
-        return PASS;
+        return Verdict::PASS;
     };
     let frame = Frame::new(context);
     if !frame.has(L3 + ENCAP_LEN) {
-        return PASS;
+        return Verdict::PASS;
     }
     let remote = frame.u32_be(L3 + 12).to_be();
     let destination_be = frame.u32_be(L3 + 16);
@@ -175,13 +175,13 @@ pub fn decapsulate(context: &TcContext) -> Code {
     // Drop a packet whose outer source is this node's own address, as the kernel would. `from_overlay` would
     // accept such a packet, because `PEERS` lists this node too.
     if remote.to_be() == destination_be {
-        return drop(DropReason::UnknownPeer);
+        return Verdict::drop(DropReason::UnknownPeer);
     }
     if destination_be != own_underlay_be() || skb.pop_tunnel_headers(ENCAP_LEN).is_err() {
-        return PASS;
+        return Verdict::PASS;
     }
     if skb.store(0, &macs).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     // SAFETY, here and below: the buffer is per CPU, and nothing runs between this program and its tail call.
     let buffer = unsafe { &mut *buffer };
@@ -190,7 +190,7 @@ pub fn decapsulate(context: &TcContext) -> Code {
     buffer.is_set = 1;
     unsafe { PROGRAMS.tail_call(context, OVERLAY) };
     buffer.is_set = 0;
-    drop(DropReason::MissingConfig)
+    Verdict::drop(DropReason::MissingConfig)
 }
 
 /// Takes the outer header that [`decapsulate`] saved for the current packet, if any.
@@ -204,26 +204,26 @@ pub fn take_outer_header() -> Option<&'static OuterHeader> {
     is_set.then_some(buffer)
 }
 
-/// Encapsulates and transmits a packet for another node. [`UNDECIDED`] means that the packet is unchanged and
-/// must take the VXLAN device.
+/// Encapsulates and transmits a packet for another node. [`Verdict::UNDECIDED`] means that the packet is
+/// unchanged and must take the VXLAN device.
 #[inline(always)]
-pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Code {
+pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     let Ok(inner) = skb.load::<16>(0) else {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     };
     let total_length = outer_length(skb.length());
     let Some(max_wire_length) = max_wire_length(skb, &inner, total_length) else {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     };
     let source_be = own_underlay_be();
     if source_be == 0 {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     let Ok(length) = u16::try_from(total_length) else {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     };
     let Some(buffer) = PACKING.get_ptr_mut(0) else {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     };
     // SAFETY: the buffer is per CPU, and only one program uses it at a time.
     let EncapBuffer { fib, head } = unsafe { &mut *buffer };
@@ -239,7 +239,7 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     let result = unsafe { bpf_fib_lookup(skb.raw().cast(), fib, size, 0) };
     // Leave neighbour resolution and fragmentation to the stack.
     if result != i64::from(BPF_FIB_LKUP_RET_SUCCESS) {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     head[..6].copy_from_slice(&fib.dmac);
     head[6..12].copy_from_slice(&fib.smac);
@@ -253,10 +253,10 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     [_, head[46], head[47], head[48]] = vni.to_be_bytes();
     head[50..64].copy_from_slice(&inner[..14]);
     if skb.push_tunnel_headers(ENCAP_LEN).is_err() {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     if skb.store(0, head).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     out_by_tunnel(skb, fib.ifindex)
 }

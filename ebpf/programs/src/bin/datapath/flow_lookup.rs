@@ -18,7 +18,7 @@ global! {
     /// Returns 1 if the local task at `index` has the packet's flow. Also selects that task, by setting
     /// `scratch.task` and `scratch.task_port`. A task without the flow is selected only if it can accept a
     /// new flow and no task has been selected yet.
-    pub fn at_task(scratch, index) = find_and_select
+    pub fn at_task(scratch, index: u32) -> u32 = find_and_select
 }
 
 #[inline(always)]

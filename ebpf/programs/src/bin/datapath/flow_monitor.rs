@@ -9,7 +9,7 @@
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{Address, Sample, VERDICT_DROP, VERDICT_REDIRECT};
+use skep_ebpf_common::{Address, Outcome, Sample};
 use skep_ebpf_programs::headers::TCP;
 
 use crate::family::Family;
@@ -38,7 +38,7 @@ pub fn watch_v6(context: TcContext) -> i32 {
 #[inline(always)]
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
-    let is_dropped = skb.cb(0) == VERDICT_DROP;
+    let is_dropped = skb.outcome() == Some(Outcome::Dropped);
     if let Some(scratch) = A::scratch() {
         if is_dropped || is_reported_here(scratch) {
             // Rare packets have their own budget, so that bulk traffic does not hide them.
@@ -57,10 +57,10 @@ fn run<A: Family>(context: &TcContext) -> i32 {
 /// forwarding program that tail-called it.
 #[inline(always)]
 pub fn action(skb: &Skb) -> i32 {
-    match skb.cb(0) {
-        VERDICT_DROP if skb.cb(3) == REPLY_SENT => TC_ACT_REDIRECT,
-        VERDICT_DROP => TC_ACT_SHOT,
-        VERDICT_REDIRECT => TC_ACT_REDIRECT,
+    match skb.outcome() {
+        Some(Outcome::Dropped) if skb.cb(3) == REPLY_SENT => TC_ACT_REDIRECT,
+        Some(Outcome::Dropped) => TC_ACT_SHOT,
+        Some(Outcome::Redirected) => TC_ACT_REDIRECT,
         _ => TC_ACT_UNSPEC,
     }
 }

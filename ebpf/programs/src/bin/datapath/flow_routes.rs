@@ -9,6 +9,7 @@ use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::{Announcement, DropReason, MAX_ANNOUNCEMENTS, MeshHeader, RouteKey, RouteValue};
 use skep_ebpf_programs::packet::L3;
 use skep_ebpf_programs::parse::Ethernet;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::backend_row;
 use crate::bounded_loops::repeat;
@@ -18,7 +19,6 @@ use crate::maps::{PUBLISHED, ROUTES, mesh_vni, node};
 use crate::scratch::{Scratch, read_clock};
 use crate::skb::Skb;
 use crate::transmit::to_mesh_node;
-use crate::verdict::{Code, PASS, drop};
 
 /// The route of the packet's flow.
 #[inline(always)]
@@ -46,9 +46,9 @@ pub fn remove<A: Family>(scratch: &Scratch<A>) {
 
 /// Handles a frame of announcements from this node's agent.
 #[inline(always)]
-pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>, ethernet: &Ethernet) -> Code {
+pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>, ethernet: &Ethernet) -> Verdict {
     match MeshHeader::read(ethernet.destination, ethernet.source) {
-        None => drop(DropReason::Malformed),
+        None => Verdict::drop(DropReason::Malformed),
         Some(header) if header.node == node() => receive(skb, scratch, node()),
         Some(header) => to_mesh_node(skb, scratch, mesh_vni(), header.node, header),
     }
@@ -56,11 +56,11 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>, ethernet: &Ethernet)
 
 global! {
     /// Stores a route for each announcement in a frame. `sender` is the node that sent the frame.
-    pub fn receive(skb, scratch, sender) = store_all
+    pub fn receive(skb, scratch, sender: u32) -> Verdict = store_all
 }
 
 #[inline(always)]
-fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) -> Code {
+fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) -> Verdict {
     const SIZE: usize = size_of::<Announcement>();
     read_clock(scratch);
     let mut failed = 0;
@@ -76,15 +76,15 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
     }
     // The stack discards the frame, because its destination MAC address is not local.
     if failed == 0 {
-        PASS
+        Verdict::PASS
     } else {
-        drop(DropReason::RouteTableFull)
+        Verdict::drop(DropReason::RouteTableFull)
     }
 }
 
 global! {
     /// Stores the announcement in `scratch.route`. Returns 1 if the table is full.
-    fn store(scratch, sender) = store_one
+    fn store(scratch, sender: u32) -> u32 = store_one
 }
 
 /// Stores one announcement, but only if its task serves the port and runs on the sending node. This stops a

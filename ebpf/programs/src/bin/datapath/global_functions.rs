@@ -11,43 +11,54 @@
 
 use crate::scratch::Scratch;
 
-/// `global!(fn name(skb, scratch, a, b) = body)` declares `name`, which calls `body` inside a global function
-/// for each family.
+/// `global!(fn name(skb, scratch, a: A, b: B) -> R = body)` declares `name`, which calls `body` inside a
+/// global function for each family.
 ///
-/// `body` must be `#[inline(always)]`. `skb` may be left out. The further arguments and the result are `u32`.
+/// `body` must be `#[inline(always)]`. `skb` may be left out. The further arguments and the result must be
+/// [`skep_ebpf_programs::scalar::Scalar`].
 macro_rules! global {
-    ($(#[$about:meta])* $visibility:vis fn $name:ident(skb, scratch $(, $number:ident)*) = $body:ident) => {
-        global!(@both $(#[$about])* $visibility $name [skb] [$($number)*] $body);
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(skb, scratch $(, $argument:ident: $type:ty)*)
+     -> $result:ty = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [skb] [$($argument: $type),*] $result = $body);
     };
-    ($(#[$about:meta])* $visibility:vis fn $name:ident(scratch $(, $number:ident)*) = $body:ident) => {
-        global!(@both $(#[$about])* $visibility $name [] [$($number)*] $body);
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(scratch $(, $argument:ident: $type:ty)*)
+     -> $result:ty = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [] [$($argument: $type),*] $result = $body);
     };
-    (@both $(#[$about:meta])* $visibility:vis $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {
+    (@both $(#[$about:meta])* $visibility:vis $name:ident [$($skb:ident)?] [$($argument:ident: $type:ty),*]
+     $result:ty = $body:ident) => {
         $(#[$about])*
         #[inline(always)]
         $visibility fn $name<A: $crate::family::Family>(
             $($skb: &mut $crate::skb::Skb,)?
             scratch: &mut $crate::scratch::Scratch<A>,
-            $($number: u32,)*
-        ) -> u32 {
+            $($argument: $type,)*
+        ) -> $result {
+            use skep_ebpf_programs::scalar::Scalar;
+
             $crate::global_functions::expose(scratch);
-            if A::KEY_BIT == 0 {
-                global!(@call u32, "v4" $name [$($skb)?] [$($number)*] $body)
+            Scalar::from_bits(if A::KEY_BIT == 0 {
+                global!(@call u32, "v4" $name [$($skb)?] [$($argument)*] $body)
             } else {
-                global!(@call skep_ebpf_common::Address, "v6" $name [$($skb)?] [$($number)*] $body)
-            }
+                global!(@call skep_ebpf_common::Address, "v6" $name [$($skb)?] [$($argument)*] $body)
+            })
         }
     };
-    (@call $family:ty, $suffix:literal $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {{
+    (@call $family:ty, $suffix:literal $name:ident [$($skb:ident)?] [$($argument:ident)*] $body:ident) => {{
         #[unsafe(export_name = concat!(module_path!(), "::", stringify!($name), "_", $suffix))]
         #[inline(never)]
-        extern "C" fn $name($($skb: *mut aya_ebpf::bindings::__sk_buff,)? $($number: u32,)*) -> u32 {
+        extern "C" fn $name($($skb: *mut aya_ebpf::bindings::__sk_buff,)? $($argument: u32,)*) -> u32 {
+            use skep_ebpf_common::DropReason;
+
             match <$family as $crate::family::Family>::scratch() {
-                Some(scratch) => $body($(&mut $crate::skb::Skb::new($skb),)? scratch, $($number,)*),
-                None => $crate::verdict::drop(skep_ebpf_common::DropReason::MissingConfig),
+                Some(scratch) => {
+                    $body($(&mut $crate::skb::Skb::new($skb),)? scratch, $(Scalar::from_bits($argument),)*)
+                        .into_bits()
+                }
+                None => skep_ebpf_programs::verdict::Verdict::drop(DropReason::MissingConfig).into_bits(),
             }
         }
-        $name($($skb.raw(),)? $($number,)*)
+        $name($($skb.raw(),)? $($argument.into_bits(),)*)
     }};
 }
 pub(crate) use global;

@@ -6,8 +6,9 @@ use core::ops::RangeInclusive;
 
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_redirect;
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_INGRESS, REDIRECT_PLAIN};
+use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_INGRESS, Redirect};
 use skep_ebpf_programs::headers::{TCP, UDP};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -17,62 +18,60 @@ use crate::policy;
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{set_macs, to_local};
-use crate::verdict::{Code, PASS, REDIRECTED, UNDECIDED, drop, refuse};
 
 /// The ports of probes, metrics, WireGuard, volume transfers and volume leases.
 const AGENT_PORTS: RangeInclusive<u16> = 7946..=7949;
 
 global! {
     /// Handles a container's packet that may be for the host. Any other packet passes unchanged.
-    pub fn to_host(skb, scratch) = translate_source
+    pub fn to_host(skb, scratch) -> Verdict = translate_source
 }
 
 #[inline(always)]
-fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let Some(entry) = entry_of(scratch.headers.source_be) else {
-        return PASS;
+        return Verdict::PASS;
     };
     let destination_be = scratch.headers.destination_be;
     if !is_host(entry, destination_be) {
-        return PASS;
+        return Verdict::PASS;
     }
     let is_gateway = destination_be == ip(entry.gateway_be) || destination_be == ip(entry.bridge_address_be);
     if is_gateway && is_agent_port(scratch) {
-        return refuse(DropReason::ControlPort);
+        return Verdict::refuse(DropReason::ControlPort);
     }
     scratch.to = scratch.headers.tuple;
     scratch.to.source_be = ip(entry.alias_be);
     if !rewrite(skb, scratch) || set_macs(skb, entry.bridge_mac, GATEWAY_MAC).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
-    skb.set_cb(1, REDIRECT_PLAIN);
-    skb.set_cb(2, entry.bridge_ifindex);
+    skb.record_redirect(Redirect::Plain, entry.bridge_ifindex);
     // SAFETY: the helper takes only numbers. If the bridge is gone, the kernel drops the packet.
     unsafe { bpf_redirect(entry.bridge_ifindex, u64::from(BPF_F_INGRESS)) };
-    REDIRECTED
+    Verdict::REDIRECTED
 }
 
 /// Delivers a packet that the host sends to a container's alias. The source is checked here, so that
 /// isolation does not depend on the firewall.
 #[inline(always)]
-pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
+pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let destination_be = scratch.headers.destination_be;
     let Some(entry) = entry_of(destination_be) else {
-        return drop(DropReason::HostToOverlay);
+        return Verdict::drop(DropReason::HostToOverlay);
     };
     if entry.alias_be != destination_be || !is_host(entry, scratch.headers.source_be) {
-        return drop(DropReason::OtherNetwork);
+        return Verdict::drop(DropReason::OtherNetwork);
     }
     if entry.has_egress_rules != 0 {
-        let code = policy::from_host(scratch, entry);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::from_host(scratch, entry);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     scratch.to = scratch.headers.tuple;
     scratch.to.destination_be = entry.address_be;
     if !rewrite(skb, scratch) {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, entry.address_be.mac(0), entry.ifindex)
 }

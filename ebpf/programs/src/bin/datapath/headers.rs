@@ -18,7 +18,7 @@ pub fn read_headers<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
 global! {
     /// Rewrites the packet's addresses and ports to `scratch.to`. Returns nonzero on failure, and the packet
     /// must then be dropped.
-    pub fn translate(skb, scratch) = rewrite
+    pub fn translate(skb, scratch) -> u32 = rewrite
 }
 
 #[inline(always)]

@@ -4,6 +4,7 @@
 use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{PEERS, probe_port_be};
@@ -11,7 +12,6 @@ use crate::reject::swap_macs;
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::out_of;
-use crate::verdict::{Code, PASS, drop};
 
 const UDP_HEADER: usize = 8;
 
@@ -30,7 +30,7 @@ pub fn is_candidate<A: Family>(scratch: &Scratch<A>) -> bool {
 /// Sends the packet back if it is an echo packet from another node. Swapping addresses and ports changes no
 /// checksum.
 #[inline(never)]
-pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let headers = &scratch.headers;
     let udp = L3 + A::HEADER;
     // SAFETY: only the presence of the entry matters.
@@ -39,7 +39,7 @@ pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         .load::<4>(udp + UDP_HEADER)
         .is_ok_and(|payload| payload == ECHO_PAYLOAD);
     if !is_from_node || !is_echo {
-        return PASS;
+        return Verdict::PASS;
     }
     let [s0, s1] = headers.tuple.source_port_be.to_ne_bytes();
     let [d0, d1] = headers.tuple.destination_port_be.to_ne_bytes();
@@ -47,7 +47,7 @@ pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         .and_then(|()| skb.store(udp, &[d0, d1, s0, s1]))
         .and_then(|()| swap_macs(skb));
     if swapped.is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
     out_of(skb, ifindex)

@@ -49,24 +49,25 @@ use aya_ebpf::bindings::TC_ACT_UNSPEC;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
+use skep_ebpf_programs::verdict::Verdict;
 
 use family::Family;
 use scratch::Scratch;
 use skb::Skb;
-use verdict::{Code, finish};
+use verdict::finish;
 
 #[inline(always)]
-fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A>) -> Code) -> i32 {
+fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A>) -> Verdict) -> i32 {
     let mut skb = Skb::new(context.skb.skb);
-    let code = match A::scratch() {
+    let verdict = match A::scratch() {
         Some(scratch) => {
-            let code = program(&mut skb, scratch);
-            let code = reject::complete(&mut skb, scratch, code);
-            transmit_vxlan::complete(&mut skb, code)
+            let verdict = program(&mut skb, scratch);
+            let verdict = reject::complete(&mut skb, scratch, verdict);
+            transmit_vxlan::complete(&mut skb, verdict)
         }
-        None => verdict::drop(DropReason::MissingConfig),
+        None => Verdict::drop(DropReason::MissingConfig),
     };
-    let action = finish(&mut skb, code);
+    let action = finish(&mut skb, verdict);
     flow_monitor::report::<A>(context);
     action
 }
@@ -76,9 +77,9 @@ fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A
 #[inline(always)]
 fn enter(
     context: &TcContext,
-    program: impl Fn(&mut Skb, &mut Scratch<u32>) -> Code,
+    program: impl Fn(&mut Skb, &mut Scratch<u32>) -> Verdict,
     v6: u32,
-    otherwise: Code,
+    otherwise: Verdict,
 ) -> i32 {
     if !is_active() {
         return TC_ACT_UNSPEC;
@@ -103,7 +104,7 @@ fn is_active() -> bool {
 /// Handles packets that a container sends. Runs on ingress of the host side of its veth pair.
 #[classifier]
 pub fn from_container(context: TcContext) -> i32 {
-    let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
+    let otherwise = Verdict::drop(DropReason::UnsupportedProtocol);
     let program = |skb: &mut _, scratch: &mut _| container::run(skb, scratch, arp::from_container);
     enter(&context, program, CONTAINER_V6, otherwise)
 }
@@ -118,7 +119,7 @@ pub fn from_container_v6(context: TcContext) -> i32 {
 /// Handles packets from other nodes. Runs on ingress of the VXLAN device.
 #[classifier]
 pub fn from_overlay(context: TcContext) -> i32 {
-    let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
+    let otherwise = Verdict::drop(DropReason::UnsupportedProtocol);
     enter(&context, overlay::run, OVERLAY_V6, otherwise)
 }
 
@@ -135,16 +136,16 @@ pub fn from_uplink(context: TcContext) -> i32 {
     }
     let flags = link_layer::normalize(context.skb.skb);
     if flags == link_layer::IGNORE {
-        return finish(&mut Skb::new(context.skb.skb), verdict::PASS);
+        return finish(&mut Skb::new(context.skb.skb), Verdict::PASS);
     }
     if fast_path::is_vxlan(&context) {
-        let mut code = verdict::PASS;
+        let mut verdict = Verdict::PASS;
         if flags & u32::from(UPLINK_SECONDARY) == 0 && fast_path::accepts(&context) {
-            code = fast_path::decapsulate(&context);
+            verdict = fast_path::decapsulate(&context);
         }
-        return finish(&mut Skb::new(context.skb.skb), code);
+        return finish(&mut Skb::new(context.skb.skb), verdict);
     }
-    enter(&context, uplink::run, UPLINK_V6, verdict::PASS)
+    enter(&context, uplink::run, UPLINK_V6, Verdict::PASS)
 }
 
 #[classifier]

@@ -10,6 +10,7 @@ use skep_ebpf_common::{
 };
 use skep_ebpf_programs::headers::{TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -23,7 +24,6 @@ use crate::skb::Skb;
 use crate::transmit::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
-use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{backend_row, flood_protection, flows, link_layer};
 
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
@@ -79,11 +79,11 @@ fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Add
 global! {
     /// Handles a client's packet after [`find_port`]. The caller must set `entry`, `origin` and `return_path`
     /// in `scratch`. For a packet from another node, it must also set `mesh`.
-    pub fn forward(skb, scratch) = decide_and_execute
+    pub fn forward(skb, scratch) -> Verdict = decide_and_execute
 }
 
 #[inline(always)]
-fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     read_clock(scratch);
     backend_row::choose(scratch);
     if scratch.return_path != RETURN_MESH {
@@ -95,33 +95,33 @@ fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Cod
 
 /// Executes the chosen action. This is a separate function, so that it uses no stack while [`decide`] runs.
 #[inline(never)]
-fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     match scratch.mesh.action {
         Action::Deliver | Action::Open => deliver(skb, scratch),
         Action::Forward | Action::Miss => forward_to_node(skb, scratch),
         Action::Refuse => no_task(scratch),
-        Action::Collision => refuse(DropReason::FlowCollision),
-        Action::Throttle | Action::Visit => drop(DropReason::SearchLimit),
+        Action::Collision => Verdict::refuse(DropReason::FlowCollision),
+        Action::Throttle | Action::Visit => Verdict::drop(DropReason::SearchLimit),
     }
 }
 
 #[inline(always)]
-fn no_task<A: Family>(scratch: &Scratch<A>) -> Code {
+fn no_task<A: Family>(scratch: &Scratch<A>) -> Verdict {
     if !scratch.headers.opens() {
-        return refuse(DropReason::UnknownFlow);
+        return Verdict::refuse(DropReason::UnknownFlow);
     }
     if scratch.return_path == RETURN_MESH && scratch.headers.protocol == TCP && scratch.published.tasks != 0 {
         // The port has tasks, but none could take the connection here. The nodes' task lists can differ
         // briefly, so drop the SYN without a reset. The client then retransmits it.
-        return drop(DropReason::NoBackend);
+        return Verdict::drop(DropReason::NoBackend);
     }
-    refuse(DropReason::NoBackend)
+    Verdict::refuse(DropReason::NoBackend)
 }
 
 /// Sends the packet to the chosen node, or back to the entry node. Only the task's node translates the
 /// packet.
 #[inline(always)]
-fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let (kind, next) = match scratch.mesh.action {
         Action::Miss => (MESH_MISS, scratch.entry),
         _ => (MESH_FORWARD, scratch.mesh.target),
@@ -130,11 +130,11 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     // source MAC.
     let remote = mesh_remote_of(scratch, next);
     if remote == 0 {
-        return refuse(DropReason::DeadNode);
+        return Verdict::refuse(DropReason::DeadNode);
     }
     if is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = scratch.headers.destination_be;
-        return TOO_BIG;
+        return Verdict::TOO_BIG;
     }
     let vni = if kind == MESH_FORWARD && scratch.mesh.hop == 1 {
         mesh_vni()
@@ -153,25 +153,25 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     };
     let (destination, source) = header.macs();
     if set_macs(skb, destination, source).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_remote_node(skb, vni, remote)
 }
 
 #[inline(always)]
-fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let Some(task) = backend_row::task(scratch, scratch.task) else {
-        return refuse(DropReason::NoBackend);
+        return Verdict::refuse(DropReason::NoBackend);
     };
     let address = task.address;
     let task_be = A::of(&address);
     let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, task_be)) }) else {
-        return refuse(DropReason::NoSuchEndpoint);
+        return Verdict::refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
     let mac = task_be.mac(endpoint.mac_tail);
     if ifindex == 0 {
-        return refuse(DropReason::NotLocal);
+        return Verdict::refuse(DropReason::NotLocal);
     }
     let client_port_be = scratch.task_port as u16;
     flows::set_task_key(scratch, client_port_be, task_be);
@@ -182,14 +182,14 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if scratch.mesh.action == Action::Open {
         let is_outside_tcp = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
         if is_outside_tcp && flood_protection::must_retransmit(scratch) != 0 {
-            return drop(DropReason::SynFlood);
+            return Verdict::drop(DropReason::SynFlood);
         }
         set_value(scratch, client_port_be, address);
         scratch.value.origin = scratch.origin as u8;
         scratch.value.flags = flags;
         scratch.value.return_node = scratch.entry;
         if !flows::create(scratch, FLOW_MESH) {
-            return refuse(DropReason::FlowTableFull);
+            return Verdict::refuse(DropReason::FlowTableFull);
         }
     } else if let Some(found) = flows::find(scratch, FLOW_MESH) {
         // Update the flow's return path, because a failover or a change of upstream routing may have moved
@@ -211,7 +211,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         destination_port_be: scratch.published.target_port_be,
     };
     if translate(skb, scratch) != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
@@ -220,12 +220,12 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 /// mesh flow in `scratch.network`. Sets the source to the address that the client dialed. The packet leaves
 /// through the node that [`exit_node`] selects, or directly in mode `dsr`.
 #[inline(never)]
-pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Code {
+pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Verdict {
     let tuple = scratch.headers.tuple;
     let client = (tuple.destination_be, tuple.destination_port_be);
     flows::set_mesh_key(scratch, client.0, client.1, task_be, tuple.source_port_be);
     let Some(found) = flows::find(scratch, FLOW_MESH) else {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     };
     read_clock(scratch);
     let dialed_be = A::of(&found.value.dialed);
@@ -264,21 +264,21 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     // provided that this node has the dialed address.
     let here = exit == node() || (remote == 0 && !is_host_client && is_own(dialed_be));
     if !here && remote == 0 {
-        return drop(DropReason::DeadNode);
+        return Verdict::drop(DropReason::DeadNode);
     }
     if !here && is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = gateway_of(scratch);
-        return TOO_BIG;
+        return Verdict::TOO_BIG;
     }
     if translate(skb, scratch) != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     if direct != 0 {
         to_neighbour(skb, direct)
     } else if !here {
         let (destination, source) = MeshHeader::reply(node()).macs();
         if set_macs(skb, destination, source).is_err() {
-            return drop(DropReason::RewriteFailed);
+            return Verdict::drop(DropReason::RewriteFailed);
         }
         to_remote_node(skb, mesh_vni(), remote)
     } else if is_host_client {
@@ -324,18 +324,18 @@ fn is_own<A: Family>(address_be: A) -> bool {
 /// Sends a translated reply from this node to the client. Any node may use a floating IP as the source, even
 /// if it is not the active node.
 #[inline(always)]
-pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
+pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Verdict {
     if source_be.is_host_placeholder() {
         return to_host(skb);
     }
     let Some(own) = (unsafe { OWN_ADDRESSES.get(source_be.address()) }) else {
-        return drop(DropReason::MeshReturnUnknown);
+        return Verdict::drop(DropReason::MeshReturnUnknown);
     };
     let mut ifindex = own.ifindex;
     if ifindex == 0 {
         ifindex = route(skb, source_be, client_be);
         if ifindex == 0 {
-            return drop(DropReason::NoRoute);
+            return Verdict::drop(DropReason::NoRoute);
         }
     } else if own.flags & OWN_MULTIHOMED != 0 {
         ifindex = link_layer::reply_interface(ifindex, route(skb, source_be, client_be));
@@ -345,9 +345,9 @@ pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> C
 
 /// Delivers the packet to the node's own sockets.
 #[inline(always)]
-fn to_host(skb: &mut Skb) -> Code {
+fn to_host(skb: &mut Skb) -> Verdict {
     if set_macs(skb, host_mac(), GATEWAY_MAC).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     out_of(skb, host_ifindex())
 }

@@ -9,13 +9,13 @@ use skep_ebpf_programs::neighbour::{
     ADVERTISEMENT, ADVERTISEMENT_LEN, REDIRECT, ROUTER_ADVERTISEMENT, SOLICITATION, advertise, target,
 };
 use skep_ebpf_programs::packet::{L3, Packet};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::arp::{lease_end_ns, now_ns};
 use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, set_macs};
-use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 /// First 16 bits of link-local addresses that containers give themselves.
 const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
@@ -29,16 +29,16 @@ const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
 /// interface's network. Duplicate address detection and advertisements are dropped, because address conflicts
 /// cannot occur here.
 #[inline(never)]
-pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
+pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict {
     let kind = scratch.headers.icmp_type;
     if kind == ROUTER_ADVERTISEMENT || kind == REDIRECT {
-        return drop(DropReason::RouterClaim);
+        return Verdict::drop(DropReason::RouterClaim);
     }
     if kind != SOLICITATION && kind != ADVERTISEMENT {
-        return drop(DropReason::UnsupportedProtocol);
+        return Verdict::drop(DropReason::UnsupportedProtocol);
     }
     let Some(target) = target(skb, &scratch.headers) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     let requester = scratch.headers.source_be;
     let own = if kind == ADVERTISEMENT { target } else { requester };
@@ -49,7 +49,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
         };
         // SAFETY: plain numbers.
         let Some(source) = (unsafe { SOURCES.get(key) }) else {
-            return drop(DropReason::SpoofedNeighbour);
+            return Verdict::drop(DropReason::SpoofedNeighbour);
         };
         // A container may send on an interface other than the one that has the source address. So also try
         // the source address's network.
@@ -62,7 +62,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
         || requester == target
         || !is_neighbour(scratch.network, &target)
     {
-        return drop(DropReason::NeighbourUnknown);
+        return Verdict::drop(DropReason::NeighbourUnknown);
     }
     respond(skb, &target, &requester)
 }
@@ -83,26 +83,26 @@ pub fn is_solicitation(skb: &Skb) -> bool {
 /// solicitations for a floating IP as long as the node has the address. If the agent hangs, the address stays
 /// after its lease has expired, so this function then drops the solicitation.
 #[inline(never)]
-pub fn from_uplink(skb: &mut Skb) -> Code {
+pub fn from_uplink(skb: &mut Skb) -> Verdict {
     if !is_solicitation(skb) {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     let mut target = Address::default();
     if skb.load_ipv6_address(TARGET_OFFSET, &mut target).is_err() {
-        return PASS;
+        return Verdict::PASS;
     }
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let is_ingress = unsafe { OWN_ADDRESSES.get(target) }.is_some_and(|own| own.flags & OWN_INGRESS != 0);
     if is_ingress && lease_end_ns(target) <= now_ns() {
-        return drop(DropReason::IngressArp);
+        return Verdict::drop(DropReason::IngressArp);
     }
-    PASS
+    Verdict::PASS
 }
 
 #[inline(always)]
-fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Code {
+fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Verdict {
     let Ok(macs) = skb.load::<12>(0) else {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     };
     let sender = [macs[6], macs[7], macs[8], macs[9], macs[10], macs[11]];
     let made = skb
@@ -110,7 +110,7 @@ fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Code {
         .and_then(|()| advertise(skb, target, requester, GATEWAY_MAC))
         .and_then(|()| set_macs(skb, sender, GATEWAY_MAC));
     if made.is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
     into_peer(skb, ifindex)

@@ -14,6 +14,8 @@ use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
 use skep_ebpf_programs::parse::{self, Ethernet};
+use skep_ebpf_programs::policy_decision::LocalEnds;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
@@ -21,48 +23,49 @@ use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node
 use crate::scratch::{RETURN_MESH, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_mesh_encrypted, to_local};
-use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::{fast_path, flow_routes, flows, mesh, policy, router_containers, vip};
 
 #[inline(always)]
-pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     scratch.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
     let encrypted = scratch.encrypted != 0;
     let Some((peer, vni)) = sender(skb, encrypted) else {
-        return drop(DropReason::UnknownPeer);
+        return Verdict::drop(DropReason::UnknownPeer);
     };
     let Some(ethernet) = parse::ethernet(skb) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     if ethernet.ethertype != A::ETHERTYPE {
         return match ethernet.ethertype {
-            ETHERTYPE_TEST => PASS,
-            ETHERTYPE_ROUTES if is_mesh_encrypted(peer) != encrypted => drop(DropReason::WrongWay),
+            ETHERTYPE_TEST => Verdict::PASS,
+            ETHERTYPE_ROUTES if is_mesh_encrypted(peer) != encrypted => Verdict::drop(DropReason::WrongWay),
             ETHERTYPE_ROUTES if A::KEY_BIT == 0 && vni == mesh_vni() => {
                 flow_routes::receive(skb, scratch, peer)
             }
-            _ => drop(DropReason::UnsupportedProtocol),
+            _ => Verdict::drop(DropReason::UnsupportedProtocol),
         };
     }
     if read_headers(skb, scratch) == 0 {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     }
     if let Some(reason) = invalid_reason(&scratch.headers) {
-        return drop(reason);
+        return Verdict::drop(reason);
     }
     if vni == mesh_vni() || vni == mesh_vni_forwarded() {
         if is_mesh_encrypted(peer) != encrypted {
-            return drop(DropReason::WrongWay);
+            return Verdict::drop(DropReason::WrongWay);
         }
         return from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
     }
     scratch.network = vni;
-    let code = from_network(skb, scratch, peer);
-    if A::KEY_BIT == 0 && (code == drop(DropReason::NoSuchEndpoint) || code == drop(DropReason::PeerSpoofed))
+    let verdict = from_network(skb, scratch, peer);
+    if A::KEY_BIT == 0
+        && (verdict == Verdict::drop(DropReason::NoSuchEndpoint)
+            || verdict == Verdict::drop(DropReason::PeerSpoofed))
     {
-        return router_containers::from_peer(skb, scratch, peer, code);
+        return router_containers::from_peer(skb, scratch, peer, verdict);
     }
-    code
+    verdict
 }
 
 /// Returns the index of the sending node, and the VNI.
@@ -113,7 +116,7 @@ fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
 }
 
 #[inline(never)]
-fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -> Code {
+fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -> Verdict {
     let destination_be = scratch.headers.destination_be;
     // The sender of an ICMP error may be any router. So for an error, use the quoted packet's destination as
     // the source address to verify.
@@ -123,33 +126,33 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
         scratch.headers.source_be
     };
     let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
-        return drop(unknown_endpoint_reason(scratch));
+        return Verdict::drop(unknown_endpoint_reason(scratch));
     };
     if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.encrypted != 0) {
-        return drop(DropReason::WrongWay);
+        return Verdict::drop(DropReason::WrongWay);
     }
     let ifindex = destination.ifindex;
     let mac = destination_be.mac(destination.mac_tail);
     if ifindex == 0 {
-        return drop(DropReason::NotLocal);
+        return Verdict::drop(DropReason::NotLocal);
     }
     let source = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, source_be)) };
     let Some(source) = source.filter(|source| source.node == peer) else {
-        return drop(DropReason::PeerSpoofed);
+        return Verdict::drop(DropReason::PeerSpoofed);
     };
     scratch.source_vip_be = A::of(&source.vip);
     let has_policy = (source.flags | destination.flags) & ENDPOINT_POLICY != 0;
     if !flows::fragment_ports(scratch) {
-        return drop(DropReason::FragmentUnknown);
+        return Verdict::drop(DropReason::FragmentUnknown);
     }
     if has_policy {
-        let code = policy::between(scratch, policy::RECEIVER, false);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::between(scratch, LocalEnds::RECEIVER, false);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
 }
@@ -174,9 +177,9 @@ fn from_mesh<A: Family>(
     ethernet: &Ethernet,
     first_hop: bool,
     peer: u32,
-) -> Code {
+) -> Verdict {
     let Some(header) = MeshHeader::read(ethernet.destination, ethernet.source) else {
-        return drop(DropReason::Malformed);
+        return Verdict::drop(DropReason::Malformed);
     };
     if header.kind == MESH_REPLY {
         let source_be = scratch.headers.source_be;
@@ -186,12 +189,12 @@ fn from_mesh<A: Family>(
     let action = match header.kind {
         MESH_FORWARD => Action::Visit,
         MESH_MISS if header.node == node() => Action::Miss,
-        _ => return drop(DropReason::Malformed),
+        _ => return Verdict::drop(DropReason::Malformed),
     };
     let entry = header.node;
     let hop = header.hop;
     if (first_hop && (hop != 1 || entry != peer)) || hop == 0 || hop > MAX_HOPS {
-        return drop(DropReason::MeshLoop);
+        return Verdict::drop(DropReason::MeshLoop);
     }
     scratch.entry = entry;
     scratch.mesh = State {
@@ -209,10 +212,10 @@ fn from_mesh<A: Family>(
     scratch.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
     scratch.network = 0;
     if !flows::fragment_ports(scratch) {
-        return drop(DropReason::FragmentUnknown);
+        return Verdict::drop(DropReason::FragmentUnknown);
     }
     if !mesh::find_port(scratch) {
-        return refuse(DropReason::NoBackend);
+        return Verdict::refuse(DropReason::NoBackend);
     }
     mesh::forward(skb, scratch)
 }

@@ -14,38 +14,35 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
 };
+use skep_ebpf_programs::policy_decision::{Decision, LocalEnds};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
-use crate::policy_rules::{self, ALLOW, AUDITED, Decision, is_enforced};
+use crate::policy_rules;
 use crate::scratch::{Path, Scratch, read_clock};
 use crate::skb::Skb;
-use crate::verdict::{Code, UNDECIDED, drop, drop_or_refuse};
-
-/// The bits of the argument `local`, which says which ends of the packet are on this node.
-pub const SENDER: u32 = 1;
-pub const RECEIVER: u32 = 2;
 
 /// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// Checks a packet between two endpoints of `scratch.network`. With `is_translated`, the receiver is the
-/// destination in `scratch.to`. Returns [`UNDECIDED`] if the packet may pass.
+/// destination in `scratch.to`. Returns [`Verdict::UNDECIDED`] if the packet may pass.
 #[inline(always)]
-pub fn between<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: bool) -> Code {
+pub fn between<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_translated: bool) -> Verdict {
     set_direct_path(scratch, local, u32::from(is_translated));
     check(scratch, local)
 }
 
 /// Sets the path of a packet that passes no router container. This is a separate function to save stack.
 #[inline(never)]
-fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: u32) {
+fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_translated: u32) {
     let headers = &scratch.headers;
     // For a packet from another node, use the source that `overlay.rs` has verified. In an ICMP error, that
     // address comes from the quoted packet.
-    let source_be = if local & SENDER == 0 {
+    let source_be = if !local.has_sender() {
         &headers.tuple.source_be
     } else {
         &headers.source_be
@@ -62,23 +59,14 @@ fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translate
     path.receiver_be = *destination_be;
 }
 
-/// Returns the value of `local` for a local container's packet to the endpoint with this `ifindex`.
-#[inline(always)]
-pub fn local_ends(receiver_ifindex: u32) -> u32 {
-    if receiver_ifindex == 0 {
-        SENDER
-    } else {
-        SENDER | RECEIVER
-    }
-}
-
 global! {
-    /// Checks a container's packet to its host or to the outside. Returns [`UNDECIDED`] if it may pass.
-    pub fn leaving(skb, scratch) = check_leaving
+    /// Checks a container's packet to its host or to the outside. Returns [`Verdict::UNDECIDED`] if it may
+    /// pass.
+    pub fn leaving(skb, scratch) -> Verdict = check_leaving
 }
 
 #[inline(always)]
-fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let source_be = scratch.headers.source_be;
     let destination_be = scratch.headers.destination_be;
     scratch.policy.path = Path {
@@ -89,7 +77,11 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     };
     if is_restricted_port(scratch) {
         policy_rules::load_workloads(scratch, 0);
-        return reject(scratch, DropReason::RestrictedPort as u32, SENDER);
+        return reject(
+            scratch,
+            Decision::deny(DropReason::RestrictedPort),
+            LocalEnds::SENDER,
+        );
     }
     if scratch.policy.flags & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(scratch, &destination_be.address())
@@ -98,14 +90,14 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         skb.set_mark(CONFINED_MARK);
     }
     if scratch.policy.flags & POLICY_EGRESS == 0 {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     scratch.policy.is_reply_only = 0;
-    let code = check(scratch, SENDER);
+    let verdict = check(scratch, LocalEnds::SENDER);
     if scratch.policy.is_reply_only != 0 {
         skb.set_mark(REPLY_ONLY_MARK);
     }
-    code
+    verdict
 }
 
 /// Whether the packet is for a published port whose allow list this container must not bypass. The
@@ -136,9 +128,9 @@ fn is_restricted_port<A: Family>(scratch: &Scratch<A>) -> bool {
 
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
 #[inline(always)]
-pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Code {
+pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Verdict {
     let Some(interface) = (unsafe { INTERFACES.get(alias.ifindex) }) else {
-        return drop(DropReason::UnknownInterface);
+        return Verdict::drop(DropReason::UnknownInterface);
     };
     scratch.network = interface.network;
     scratch.gateway_be = alias.gateway_be;
@@ -148,17 +140,17 @@ pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Code {
         sender_be: 0,
         receiver_be: alias.address_be,
     };
-    check(scratch, RECEIVER)
+    check(scratch, LocalEnds::RECEIVER)
 }
 
 global! {
-    /// Checks a packet along `scratch.policy.path`. Returns [`UNDECIDED`] if it may pass. Overwrites
+    /// Checks a packet along `scratch.policy.path`. Returns [`Verdict::UNDECIDED`] if it may pass. Overwrites
     /// `scratch.key` and `scratch.value`.
-    pub fn check(scratch, local) = check_packet
+    pub fn check(scratch, local: LocalEnds) -> Verdict = check_packet
 }
 
 #[inline(always)]
-fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
+fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdict {
     read_clock(scratch);
     // Read the policy's generation (a change counter) before the rules. If the rules change in between, the
     // flow stores the old generation, and its next packet is evaluated again.
@@ -175,7 +167,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
-        if is_enforced(decision) {
+        if decision.is_enforced() {
             // The changed rules forbid the connection. Keep its flow anyway: as long as the flow exists, the
             // packets of both directions reach this check and are rejected.
             return reject(scratch, decision, local);
@@ -193,7 +185,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
         }
         flows::touch_forward(scratch, found);
     }
-    UNDECIDED
+    Verdict::UNDECIDED
 }
 
 /// Infers the server's state in a flow from a segment that the client sends. The server is outside the swarm,
@@ -251,24 +243,24 @@ fn is_request<A: Family>(scratch: &Scratch<A>) -> bool {
 
 global! {
     /// Checks a packet that belongs to no flow, and creates a flow if the packet may open one.
-    fn check_untracked(scratch, local) = evaluate_and_track
+    fn check_untracked(scratch, local: LocalEnds) -> Verdict = evaluate_and_track
 }
 
 #[inline(always)]
-fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
+fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdict {
     scratch.policy.pattern = 0;
     let decision = policy_rules::evaluate(scratch, 0);
-    if decision != ALLOW {
+    if decision != Decision::ALLOW {
         if is_untracked_reply(scratch, decision, local) {
-            return UNDECIDED;
+            return Verdict::UNDECIDED;
         }
-        if is_enforced(decision) {
+        if decision.is_enforced() {
             return reject(scratch, decision, local);
         }
         report(scratch, decision, local);
     }
     if !starts_flow(scratch) {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     scratch.value = FlowValue {
         flags: scratch.policy.direction as u8,
@@ -278,9 +270,9 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
         .value
         .set_decision(scratch.policy.generation, scratch.policy.pattern);
     if flows::create(scratch, FLOW_POLICY) {
-        UNDECIDED
+        Verdict::UNDECIDED
     } else {
-        drop(DropReason::FlowTableFull)
+        Verdict::drop(DropReason::FlowTableFull)
     }
 }
 
@@ -319,10 +311,10 @@ fn is_client_and_server(client_port_be: u16, server_port_be: u16) -> bool {
 /// when the rules do not let the sender open a connection. `decision` is the result for the packet's own
 /// direction.
 #[inline(always)]
-fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> bool {
+fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) -> bool {
     let headers = &scratch.headers;
     let path = &scratch.policy.path;
-    let is_egress = decision & !AUDITED == DropReason::EgressRule as u32;
+    let is_egress = decision.violates(DropReason::EgressRule);
     let is_tcp_reply = headers.protocol == TCP && !headers.opens();
     if path.receiver_be.is_none() {
         // The packet may be a reply from a host-mode port. The data plane never sees the requests to such a
@@ -334,7 +326,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
             peer: RuleKey::HOST_PORTS,
         };
         let is_reply = can_reply && policy_rules::has_port(scratch, port) != 0;
-        scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
+        scratch.policy.is_reply_only = u32::from(is_reply && decision.is_enforced());
         return is_reply;
     }
     // The segment may belong to a connection that was opened before policy applied to the container (flag
@@ -343,7 +335,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     let may_be_older = if is_egress {
         path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
     } else {
-        local & RECEIVER == 0 || scratch.policy.server.has(Workload::TRACKED_LATE)
+        !local.has_receiver() || scratch.policy.server.has(Workload::TRACKED_LATE)
     };
     let tuple = &headers.tuple;
     if !is_tcp_reply
@@ -352,7 +344,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     {
         return false;
     }
-    if !is_enforced(policy_rules::evaluate(scratch, 1)) {
+    if !policy_rules::evaluate(scratch, 1).is_enforced() {
         return true;
     }
     // `evaluate` has swapped the client's and the server's workloads. Swap them back, because the caller
@@ -362,28 +354,28 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
 }
 
 #[inline(always)]
-fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> Code {
+fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) -> Verdict {
     // If an endpoint has no entry in `WORKLOADS` yet, the entry will arrive soon. In that case, drop the
     // packet silently, so that the client retransmits instead of failing.
-    let is_refused = local & SENDER != 0 && decision != DropReason::UnknownWorkload as u32;
+    let is_refused = local.has_sender() && decision != Decision::deny(DropReason::UnknownWorkload);
     if is_refused {
         count(scratch, decision);
     }
-    drop_or_refuse(decision, is_refused)
+    decision.verdict(is_refused)
 }
 
 /// Reports a violation of a rule in audit mode. Only the sender's node reports it, so that the violation is
 /// counted once.
 #[inline(always)]
-fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) {
-    if decision != ALLOW && local & SENDER != 0 {
-        scratch.policy.audited = decision & !AUDITED;
+fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) {
+    if decision != Decision::ALLOW && local.has_sender() {
+        scratch.policy.audited = decision.reason_number();
         count(scratch, decision);
     }
 }
 
 global! {
-    fn count(scratch, decision) = count_violation
+    fn count(scratch, decision: Decision) -> u32 = count_violation
 }
 
 #[inline(always)]
@@ -391,8 +383,8 @@ fn count_violation<A: Family>(scratch: &mut Scratch<A>, decision: Decision) -> u
     let key = ViolationKey {
         client: scratch.policy.client.service,
         server: scratch.policy.server.service,
-        reason: decision & !AUDITED,
-        is_audited: u32::from(decision & AUDITED != 0),
+        reason: decision.reason_number(),
+        is_audited: u32::from(decision.is_audited()),
     };
     match VIOLATIONS.get_ptr_mut(key) {
         // SAFETY: one number. Concurrent updates may lose a count.

@@ -3,6 +3,7 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, RuleKey, Workload, is_public};
+use skep_ebpf_programs::policy_decision::Decision;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -12,37 +13,11 @@ use crate::maps::{
 use crate::scratch::Scratch;
 use crate::transmit::endpoint_key;
 
-/// [`ALLOW`], or the number of the [`DropReason`] that names the violated rule, possibly with [`AUDITED`].
-pub type Decision = u32;
-pub const ALLOW: Decision = 0;
-/// The bit of a [`Decision`] which says that the violated rule is in audit mode.
-pub const AUDITED: Decision = 0x80;
-
-#[inline(always)]
-pub fn is_enforced(decision: Decision) -> bool {
-    decision != ALLOW && decision & AUDITED == 0
-}
-
-#[inline(always)]
-fn violation(reason: DropReason, is_audited: bool) -> Decision {
-    reason as u32 | if is_audited { AUDITED } else { 0 }
-}
-
-/// Combines two decisions. An enforced rule takes precedence over an audited one.
-#[inline(always)]
-fn stricter(first: Decision, second: Decision) -> Decision {
-    if first == ALLOW || (!is_enforced(first) && is_enforced(second)) {
-        second
-    } else {
-        first
-    }
-}
-
 global! {
     /// Copies the workloads at the ends of `scratch.policy.path` to `client` and `server`. The client is the
     /// sender, or the receiver if `is_reply` is 1. An end that is not an endpoint gets a zeroed workload.
     /// Returns 0 if an endpoint has no workload yet.
-    pub fn load_workloads(scratch, is_reply) = copy_workloads
+    pub fn load_workloads(scratch, is_reply: u32) -> u32 = copy_workloads
 }
 
 #[inline(always)]
@@ -75,13 +50,13 @@ global! {
     /// Evaluates the connection from the packet's sender to its receiver, or the opposite connection if
     /// `is_reply` is 1. On entry, `scratch.policy.pattern` is the DNS pattern that has allowed the connection
     /// so far, or 0. This function updates that field.
-    pub fn evaluate(scratch, is_reply) = evaluate_connection
+    pub fn evaluate(scratch, is_reply: u32) -> Decision = evaluate_connection
 }
 
 #[inline(always)]
 fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> Decision {
     if load_workloads(scratch, is_reply) == 0 {
-        return DropReason::UnknownWorkload as u32;
+        return Decision::deny(DropReason::UnknownWorkload);
     }
     let path = &scratch.policy.path;
     let tuple = &scratch.headers.tuple;
@@ -95,9 +70,9 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     let is_outside = address_be != endpoint_be;
     scratch.policy.destination = EgressKey::new(scratch.policy.client.service, address_be.address());
     let client = &scratch.policy.client;
-    let egress_violation = violation(DropReason::EgressRule, client.has(Workload::AUDIT));
+    let egress_violation = Decision::violation(DropReason::EgressRule, client.has(Workload::AUDIT));
     let has_egress_rules = client.has(Workload::EGRESS_RULES);
-    let mut egress = ALLOW;
+    let mut egress = Decision::ALLOW;
     if has_egress_rules
         && is_outside
         && allows_egress(scratch, port) == 0
@@ -114,15 +89,15 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
             egress = egress_violation;
         }
         if scratch.policy.client.flags & (Workload::CONFINED | Workload::PROXY) == Workload::CONFINED {
-            egress = stricter(egress, DropReason::Isolated as u32);
+            egress = egress.stricter(Decision::deny(DropReason::Isolated));
         }
     }
-    stricter(egress, evaluate_ingress(scratch, port))
+    egress.stricter(evaluate_ingress(scratch, port))
 }
 
 global! {
     /// Applies the server's ingress rules, and the isolation of the network.
-    fn evaluate_ingress(scratch, port) = ingress_decision
+    fn evaluate_ingress(scratch, port: u32) -> Decision = ingress_decision
 }
 
 #[inline(always)]
@@ -131,9 +106,9 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
     let server = &scratch.policy.server;
     let is_between_endpoints = client.service != 0 && server.service != 0;
     if !is_between_endpoints || client.service == server.service || client.has(Workload::GATEWAY) {
-        return ALLOW;
+        return Decision::ALLOW;
     }
-    let mut decision = ALLOW;
+    let mut decision = Decision::ALLOW;
     if server.has(Workload::INGRESS_RULES) {
         // A matching ingress rule overrides the network's isolation: it admits even a client from another
         // stack.
@@ -141,9 +116,9 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
         if allows(scratch, subject, scratch.policy.client.service, port)
             || allows(scratch, subject, scratch.policy.client.stack, port)
         {
-            return ALLOW;
+            return Decision::ALLOW;
         }
-        decision = violation(
+        decision = Decision::violation(
             DropReason::IngressRule,
             scratch.policy.server.has(Workload::AUDIT),
         );
@@ -155,15 +130,15 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
     if !is_isolated || client.stack == server.stack || client.has(Workload::PROXY) {
         return decision;
     }
-    stricter(
-        decision,
-        violation(DropReason::Isolated, flags & Workload::ISOLATED == 0),
-    )
+    decision.stricter(Decision::violation(
+        DropReason::Isolated,
+        flags & Workload::ISOLATED == 0,
+    ))
 }
 
 global! {
     /// Returns 1 if a network or `internet` in the client's egress rules allows `scratch.policy.destination`.
-    fn allows_egress(scratch, port) = find_egress_rule
+    fn allows_egress(scratch, port: u32) -> u32 = find_egress_rule
 }
 
 #[inline(always)]
@@ -181,7 +156,7 @@ fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
 
 global! {
     /// Returns 1 if a DNS name in the client's egress rules has resolved to `scratch.policy.destination`.
-    fn allows_by_name(scratch, port) = find_pattern
+    fn allows_by_name(scratch, port: u32) -> u32 = find_pattern
 }
 
 #[inline(always)]
@@ -220,7 +195,7 @@ fn allows<A: Family>(scratch: &mut Scratch<A>, subject: u64, peer: u64, port: u3
 
 global! {
     /// Returns 1 if the entry `scratch.policy.rule` exists, and has this port of the packet's protocol.
-    pub fn has_port(scratch, port) = look_up_port
+    pub fn has_port(scratch, port: u32) -> u32 = look_up_port
 }
 
 #[inline(always)]

@@ -8,6 +8,7 @@ use skep_ebpf_programs::family::IcmpError;
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, TCP, TCP_RST};
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::response::{icmp_error, reset};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -15,37 +16,36 @@ use crate::maps::{mesh_vni, node};
 use crate::scratch::{QUOTED_FRAGMENT, RETURN_MESH, RETURN_PEER, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{into_peer, out_of, to_mesh_node};
-use crate::verdict::{Code, REDIRECTED, TOO_BIG, drop, is_refusal, replied, unreplied};
 use crate::{mesh, transmit_vxlan};
 
 /// The number of bytes that an ICMP error quotes: the IP header and 8 bytes of the transport header.
 const QUOTED: usize = 28;
 const QUOTED_V6: usize = 48;
 
-/// Sends a reset or an ICMP error if `code` requests one.
+/// Sends a reset or an ICMP error if `verdict` requests one.
 #[inline(always)]
-pub fn complete<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, code: Code) -> Code {
-    if code == TOO_BIG || is_refusal(code) {
-        respond(skb, scratch, code)
+pub fn complete<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, verdict: Verdict) -> Verdict {
+    if verdict.needs_reply() {
+        respond(skb, scratch, verdict)
     } else {
-        code
+        verdict
     }
 }
 
 global! {
     /// Rewrites a refused packet into its response, and sends it back.
-    fn respond(skb, scratch, refusal) = make_and_send
+    fn respond(skb, scratch, refusal: Verdict) -> Verdict = make_and_send
 }
 
 #[inline(always)]
-fn make_and_send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Code) -> Code {
-    let is_made = if refusal == TOO_BIG {
+fn make_and_send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Verdict) -> Verdict {
+    let is_made = if refusal == Verdict::TOO_BIG {
         make_too_big(skb, scratch)
     } else {
         make_refusal(skb, scratch)
     };
     if is_made == 0 {
-        return unreplied(refusal);
+        return refusal.unreplied();
     }
     send_refusal(skb, scratch, refusal)
 }
@@ -71,7 +71,7 @@ fn make_too_big<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
 
 /// Answers an echo request on behalf of its destination.
 #[inline(always)]
-pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let l4 = scratch.headers.l4 as usize;
     let request = u16::from_ne_bytes([A::ECHO_REQUEST, 0]);
     let reply = u16::from_ne_bytes([A::ECHO_REPLY, 0]);
@@ -82,7 +82,7 @@ pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         .and_then(|()| skb.store(l4, &[A::ECHO_REPLY]))
         .and_then(|()| A::swap_addresses(skb, source, destination));
     if made.is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     send_back(skb, scratch)
 }
@@ -157,18 +157,18 @@ fn write_error<A: Family, const LENGTH: usize>(
 }
 
 #[inline(never)]
-fn send_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Code) -> Code {
-    let code = send_back(skb, scratch);
-    match transmit_vxlan::complete(skb, code) {
-        REDIRECTED => replied(refusal),
-        code => code,
+fn send_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Verdict) -> Verdict {
+    let verdict = send_back(skb, scratch);
+    match transmit_vxlan::complete(skb, verdict) {
+        Verdict::REDIRECTED => refusal.replied(),
+        verdict => verdict,
     }
 }
 
 /// Sends a response back through the receiving interface. If the packet came through the routing mesh, the
 /// response leaves through the same node as a task's reply would.
 #[inline(always)]
-fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if scratch.return_path == RETURN_MESH {
         let dialed_be = scratch.headers.destination_be;
         let client_be = scratch.headers.source_be;
@@ -179,7 +179,7 @@ fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         return to_mesh_node(skb, scratch, mesh_vni(), exit, MeshHeader::reply(node()));
     }
     if swap_macs(skb).is_err() {
-        return drop(DropReason::ReplyFailed);
+        return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
     if scratch.return_path == RETURN_PEER {

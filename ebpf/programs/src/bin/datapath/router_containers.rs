@@ -10,6 +10,8 @@ use skep_ebpf_common::{
 };
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
+use skep_ebpf_programs::policy_decision::LocalEnds;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -17,19 +19,18 @@ use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
 use crate::scratch::{Path, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
-use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{flows, policy};
 
 global! {
     /// Forwards a container's packet if its source or destination is in a routed network. Returns `otherwise`
     /// for any other packet.
-    pub fn from_container(skb, scratch, otherwise) = send
+    pub fn from_container(skb, scratch, otherwise: Verdict) -> Verdict = send
 }
 
 global! {
     /// Delivers a packet from the node `peer` if its source or destination is in a routed network. Returns
     /// `otherwise` for any other packet.
-    pub fn from_peer(skb, scratch, peer, otherwise) = receive
+    pub fn from_peer(skb, scratch, peer: u32, otherwise: Verdict) -> Verdict = receive
 }
 
 /// The MAC address in ARP replies for `address_be`. Only routers need a distinct MAC address.
@@ -60,7 +61,7 @@ pub fn has_next_hop(skb: &Skb) -> bool {
 }
 
 #[inline(always)]
-fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Code) -> Code {
+fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) -> Verdict {
     let (Some(interface), Some(ethernet)) = (unsafe { INTERFACES.get(skb.ifindex()) }, parse::ethernet(skb))
     else {
         return otherwise;
@@ -71,13 +72,13 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Code) -> 
         return otherwise;
     };
     if let Some(reason) = invalid_reason(&scratch.headers) {
-        return drop(reason);
+        return Verdict::drop(reason);
     }
     if hop.flags & ENDPOINT_POLICY != 0 || interface.policy & POLICY_OVERLAY != 0 {
         scratch.network = interface.network;
-        let code = check_policy(scratch, sender_be, hop_be, policy::local_ends(hop.ifindex));
-        if code != UNDECIDED {
-            return code;
+        let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::from_sender_to(hop.ifindex));
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if hop.ifindex != 0 {
@@ -87,20 +88,20 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Code) -> 
     scratch.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
     let remote = remote_of(scratch, hop.node);
     if remote == 0 {
-        return refuse(DropReason::DeadNode);
+        return Verdict::refuse(DropReason::DeadNode);
     }
     if is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = A::of(&interface.network_config.gateway);
-        return TOO_BIG;
+        return Verdict::TOO_BIG;
     }
     if set_macs(skb, hop_be.mac(0), sender_be.mac(0)).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_remote_node(skb, interface.network, remote)
 }
 
 #[inline(always)]
-fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherwise: Code) -> Code {
+fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherwise: Verdict) -> Verdict {
     let Some(ethernet) = parse::ethernet(skb) else {
         return otherwise;
     };
@@ -118,9 +119,9 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
         return otherwise;
     }
     if (sender.flags | hop.flags) & ENDPOINT_POLICY != 0 {
-        let code = check_policy(scratch, sender_be, hop_be, policy::RECEIVER);
-        if code != UNDECIDED {
-            return code;
+        let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::RECEIVER);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     to_local(skb, hop_be.mac(0), hop.ifindex)
@@ -128,14 +129,14 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
 
 /// Applies network policy. The clients behind a router have the router's identity.
 #[inline(always)]
-fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, local: u32) -> Code {
+fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, local: LocalEnds) -> Verdict {
     // Router containers forward only IPv4. The IPv6 instance of this generic function is compiled but never
     // used, and the early return keeps it within the stack limit.
     if A::KEY_BIT != 0 {
-        return drop(DropReason::UnsupportedProtocol);
+        return Verdict::drop(DropReason::UnsupportedProtocol);
     }
     if !flows::fragment_ports(scratch) {
-        return drop(DropReason::FragmentUnknown);
+        return Verdict::drop(DropReason::FragmentUnknown);
     }
     scratch.policy.path = Path {
         source_be: scratch.headers.tuple.source_be,

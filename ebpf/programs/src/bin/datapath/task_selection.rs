@@ -140,7 +140,7 @@ impl<A: Family> History for Scratch<A> {
 }
 
 global! {
-    fn visit(scratch) = visit_this_node
+    fn visit(scratch) -> u32 = visit_this_node
 }
 
 #[inline(always)]
@@ -151,7 +151,7 @@ fn visit_this_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
 }
 
 global! {
-    fn search(scratch) = step_to_next_node
+    fn search(scratch) -> u32 = step_to_next_node
 }
 
 #[inline(always)]

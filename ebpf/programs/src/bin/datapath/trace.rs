@@ -5,7 +5,7 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use aya_log_ebpf::info;
-use skep_ebpf_common::{Address, VERDICT_DROP, VERDICT_REDIRECT};
+use skep_ebpf_common::{Address, Outcome};
 
 use crate::family::Family;
 use crate::flow_monitor::{action, clear_sampled_fields};
@@ -72,10 +72,10 @@ fn log_verdict<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) 
             u16::from_be(scratch.to.destination_port_be)
         );
     }
-    match skb.cb(0) {
-        VERDICT_DROP => info!(context, "  dropped, reason {}, answered {}", skb.cb(1), skb.cb(3)),
+    match skb.outcome() {
+        Some(Outcome::Dropped) => info!(context, "  dropped, reason {}, answered {}", skb.cb(1), skb.cb(3)),
         // The numbers are in `ebpf/common/src/verdict.rs`.
-        VERDICT_REDIRECT => info!(
+        Some(Outcome::Redirected) => info!(
             context,
             "  redirected, way {}, interface {}, VNI {}, node {:i}",
             skb.cb(1),

@@ -4,17 +4,16 @@
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer};
 use skep_ebpf_common::{
-    DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NodeValue, REDIRECT_NEIGH, REDIRECT_PEER,
-    REDIRECT_PLAIN, REDIRECT_TUNNEL, UNREACHABLE_NODE,
+    DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NodeValue, Redirect, UNREACHABLE_NODE,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{INTERFACES, NODES};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
-use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
 /// Marks a node that has an IPv6 underlay address. Outer addresses are passed as 32 bits, so such a node is
 /// encoded as this value plus its index. The value is in the IPv4 multicast range, which no node uses.
@@ -34,41 +33,38 @@ pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<
 
 /// Delivers the packet to a local container.
 #[inline(always)]
-pub fn to_local(skb: &mut Skb, mac: [u8; 6], ifindex: u32) -> Code {
+pub fn to_local(skb: &mut Skb, mac: [u8; 6], ifindex: u32) -> Verdict {
     if set_macs(skb, mac, GATEWAY_MAC).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     into_peer(skb, ifindex)
 }
 
 #[inline(always)]
-pub fn into_peer(skb: &mut Skb, ifindex: u32) -> Code {
+pub fn into_peer(skb: &mut Skb, ifindex: u32) -> Verdict {
     skb.set_for_this_host();
-    skb.set_cb(1, REDIRECT_PEER);
-    skb.set_cb(2, ifindex);
+    skb.record_redirect(Redirect::Peer, ifindex);
     // SAFETY: the helper cannot fail with flags 0. If the device is gone, the kernel drops the packet.
     unsafe { bpf_redirect_peer(ifindex, 0) };
-    REDIRECTED
+    Verdict::REDIRECTED
 }
 
 /// Transmits the frame unchanged on an interface.
 #[inline(always)]
-pub fn out_of(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_cb(1, REDIRECT_PLAIN);
-    skb.set_cb(2, ifindex);
+pub fn out_of(skb: &mut Skb, ifindex: u32) -> Verdict {
+    skb.record_redirect(Redirect::Plain, ifindex);
     // SAFETY: as above.
     unsafe { bpf_redirect(ifindex, 0) };
-    REDIRECTED
+    Verdict::REDIRECTED
 }
 
 /// Transmits the packet on an interface. The kernel resolves the next hop.
 #[inline(always)]
-pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_cb(1, REDIRECT_NEIGH);
-    skb.set_cb(2, ifindex);
+pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Verdict {
+    skb.record_redirect(Redirect::Neighbour, ifindex);
     // SAFETY: as above. With null parameters, the kernel looks up the next hop.
     unsafe { bpf_redirect_neigh(ifindex, core::ptr::null_mut(), 0, 0) };
-    REDIRECTED
+    Verdict::REDIRECTED
 }
 
 /// Returns a node's outer address for packets of `scratch.network`, in host order, or 0 if the node is
@@ -130,24 +126,24 @@ pub fn to_mesh_node<A: Family>(
     vni: u32,
     node: u32,
     header: MeshHeader,
-) -> Code {
+) -> Verdict {
     let remote = mesh_remote_of(scratch, node);
     if remote == 0 {
-        return drop(DropReason::DeadNode);
+        return Verdict::drop(DropReason::DeadNode);
     }
     let (destination, source) = header.macs();
     if set_macs(skb, destination, source).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_remote_node(skb, vni, remote)
 }
 
 /// Sends the packet to an endpoint on the node with the outer address `remote`.
 #[inline(always)]
-pub fn through_tunnel<A: Family>(skb: &mut Skb, scratch: &Scratch<A>, address_be: A, remote: u32) -> Code {
+pub fn through_tunnel<A: Family>(skb: &mut Skb, scratch: &Scratch<A>, address_be: A, remote: u32) -> Verdict {
     // The receiving node sets the container's real MAC address.
     if set_macs(skb, address_be.mac(0), GATEWAY_MAC).is_err() {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     to_remote_node(skb, scratch.network, remote)
 }
@@ -185,25 +181,24 @@ pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> boo
 
 /// Marks the packet for encapsulation to the outer address `remote`. The inner MAC addresses must be set.
 #[inline(always)]
-pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Code {
+pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     if remote == UNREACHABLE_NODE {
         // The node's tunnel has no key yet. The key will arrive soon, so drop silently and let the sender
         // retry.
-        return drop(DropReason::NoTunnel);
+        return Verdict::drop(DropReason::NoTunnel);
     }
     skb.set_cb(3, vni);
     skb.set_cb(4, remote);
-    TO_TUNNEL
+    Verdict::TO_TUNNEL
 }
 
 /// Transmits a packet for another node, on a VXLAN device or an uplink.
 #[inline(always)]
-pub fn out_by_tunnel(skb: &mut Skb, ifindex: u32) -> Code {
-    skb.set_cb(1, REDIRECT_TUNNEL);
-    skb.set_cb(2, ifindex);
+pub fn out_by_tunnel(skb: &mut Skb, ifindex: u32) -> Verdict {
+    skb.record_redirect(Redirect::Tunnel, ifindex);
     // SAFETY: as above.
     unsafe { bpf_redirect(ifindex, 0) };
-    REDIRECTED
+    Verdict::REDIRECTED
 }
 
 /// Whether the sender must get a "packet too big" error. That applies to oversized packets with DF, and to

@@ -4,49 +4,54 @@
 use aya_ebpf::bindings::{__sk_buff, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;
 use skep_ebpf_common::{DropReason, is_tunnel_address};
+use skep_ebpf_programs::scalar::Scalar;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::fast_path;
 use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
 use crate::skb::Skb;
 use crate::transmit::{IPV6_NODE, out_by_tunnel};
-use crate::verdict::{Code, TO_TUNNEL, UNDECIDED, drop};
 
 /// The size that `bpf_tunnel_key` had before Linux added the local address field. Every kernel accepts this
 /// size.
 const TUNNEL_KEY_SIZE: u32 = 28;
 
-/// Transmits the packet if `code` is [`TO_TUNNEL`].
+/// Transmits the packet if `verdict` is [`Verdict::TO_TUNNEL`].
 #[inline(always)]
-pub fn complete(skb: &mut Skb, code: Code) -> Code {
-    if code == TO_TUNNEL {
-        send_away(skb.raw())
+pub fn complete(skb: &mut Skb, verdict: Verdict) -> Verdict {
+    if verdict == Verdict::TO_TUNNEL {
+        Verdict::from_bits(send_away(skb.raw()))
     } else {
-        code
+        verdict
     }
 }
 
-/// Transmits a packet to another node. Packets of encrypted networks always go through their VXLAN device.
-/// This is a global function: see `global_functions.rs`.
+/// Calls [`transmit`] inside a global function: see `global_functions.rs`.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn send_away(context: *mut __sk_buff) -> Code {
-    let skb = &mut Skb::new(context);
+extern "C" fn send_away(context: *mut __sk_buff) -> u32 {
+    transmit(&mut Skb::new(context)).into_bits()
+}
+
+/// Transmits a packet to another node. Packets of encrypted networks always go through their VXLAN device.
+#[inline(always)]
+fn transmit(skb: &mut Skb) -> Verdict {
     let vni = skb.cb(3);
     let remote = skb.cb(4);
     if !is_tunnel_address(remote) {
         if remote >= IPV6_NODE {
             return over_ipv6(skb, vni, remote - IPV6_NODE);
         }
-        let code = fast_path::encapsulate(skb, vni, remote);
-        if code != UNDECIDED {
-            return code;
+        let verdict = fast_path::encapsulate(skb, vni, remote);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     through_device(skb, vni, remote)
 }
 
 #[inline(always)]
-fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
+fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     // SAFETY: all zero is a valid key.
     let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
     key.tunnel_id = vni;
@@ -61,7 +66,7 @@ fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
         )
     };
     if result != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     let ifindex = if is_tunnel_address(remote) {
         tunnel_ifindex()
@@ -74,10 +79,10 @@ fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
 /// Transmits a packet over an IPv6 underlay. Sets the source address, because a host often has several IPv6
 /// addresses and its peers know only one. The UDP checksum stays on, as RFC 8200 requires.
 #[inline(always)]
-fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Code {
+fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Verdict {
     // SAFETY: the values are plain integers, and user space replaces entries atomically.
     let (Some(peer), Some(own)) = (unsafe { (NODES.get(peer), NODES.get(node())) }) else {
-        return drop(DropReason::DeadNode);
+        return Verdict::drop(DropReason::DeadNode);
     };
     // SAFETY: all zero is a valid key.
     let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
@@ -87,7 +92,7 @@ fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Code {
     let size = size_of::<bpf_tunnel_key>() as u32;
     // SAFETY: the key has the size given.
     if unsafe { bpf_skb_set_tunnel_key(skb.raw(), &mut key, size, u64::from(BPF_F_TUNINFO_IPV6)) } != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     out_by_tunnel(skb, vxlan_ifindex())
 }

@@ -11,6 +11,7 @@ use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRA
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::parse;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::headers::read_headers;
@@ -18,7 +19,6 @@ use crate::maps::{FOREIGN, OWN_ADDRESSES, node, probe_port_be};
 use crate::scratch::{RETURN_PLAIN, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
-use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::{
     allow_list, arp, deny_list, flows, liveness_echo, mesh, migration_passthrough, neighbour, reject,
 };
@@ -29,42 +29,42 @@ const FOREIGN_PAYLOAD: usize = 20 + 8;
 /// Handles one packet from an uplink. Packets that are not for a published port usually pass to the network
 /// stack.
 #[inline(always)]
-pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if skb.is_for_another_host() {
-        return PASS;
+        return Verdict::PASS;
     }
     let Some(ethernet) = parse::ethernet(skb) else {
-        return PASS;
+        return Verdict::PASS;
     };
     match ethernet.ethertype {
         ethertype if ethertype == A::ETHERTYPE => {}
         ETHERTYPE_ARP => return arp::from_uplink(skb),
-        _ => return PASS,
+        _ => return Verdict::PASS,
     }
     if read_headers(skb, scratch) == 0 {
-        return PASS;
+        return Verdict::PASS;
     }
     if A::KEY_BIT != 0 && scratch.headers.protocol == A::ICMP {
-        let code = neighbour::from_uplink(skb);
-        if code != UNDECIDED {
-            return code;
+        let verdict = neighbour::from_uplink(skb);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     let form = scratch.headers.form;
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.headers.destination_be.address()) }) else {
         if leads_to_container(skb, &scratch.headers) {
-            return drop(DropReason::OtherNetwork);
+            return Verdict::drop(DropReason::OtherNetwork);
         }
-        return PASS;
+        return Verdict::PASS;
     };
     let ingress = own.flags & OWN_INGRESS;
-    if ingress == 0 && is_probe(scratch) && capture_foreign(skb) == PASS {
-        return PASS;
+    if ingress == 0 && is_probe(scratch) && capture_foreign(skb) == Verdict::PASS {
+        return Verdict::PASS;
     }
     // Drop invalid packets, as the node's stack would.
     if let Some(reason) = invalid_reason(&scratch.headers) {
-        return drop(reason);
+        return Verdict::drop(reason);
     }
     if ingress == 0 && liveness_echo::is_candidate(scratch) {
         return liveness_echo::reflect(skb, scratch);
@@ -79,15 +79,15 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::find_port(scratch);
     if is_published && scratch.published.flags & published::DENY_LIST != 0 {
-        let code = deny_list::check(scratch);
-        if code != UNDECIDED {
-            return code;
+        let verdict = deny_list::check(scratch);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if is_published && scratch.published.allowed != 0 {
-        let code = allow_list::check(scratch, skb.ifindex());
-        if code != UNDECIDED {
-            return code;
+        let verdict = allow_list::check(scratch, skb.ifindex());
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     if !is_published
@@ -98,7 +98,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
             flows::remove_fragment_entry(scratch);
         }
         return if ingress == 0 {
-            PASS
+            Verdict::PASS
         } else {
             not_published(skb, scratch)
         };
@@ -112,12 +112,12 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         scratch.network = network;
     }
     if scratch.headers.opens() && is_own(scratch.headers.source_be) {
-        return drop(DropReason::Martian);
+        return Verdict::drop(DropReason::Martian);
     }
     scratch.entry = node();
     scratch.origin = u32::from(ORIGIN_UPLINK);
     if scratch.published.tasks == 0 {
-        return refuse(DropReason::NoBackend);
+        return Verdict::refuse(DropReason::NoBackend);
     }
     mesh::forward(skb, scratch)
 }
@@ -136,15 +136,15 @@ fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
 /// Queues a test datagram (see [`is_probe`]) for user space, and leaves other packets undecided. A packet
 /// socket is not an option: it would clone every packet, and cloning breaks up the GSO packets of tunnels.
 #[inline(never)]
-fn capture_foreign(skb: &Skb) -> Code {
+fn capture_foreign(skb: &Skb) -> Verdict {
     if let Ok(packet) = skb.load::<FOREIGN_LENGTH>(L3)
         && packet[FOREIGN_PAYLOAD..FOREIGN_PAYLOAD + 4] == FOREIGN_MAGIC
     {
         // The push cannot fail, because a full queue drops its oldest entry.
         FOREIGN.push(&packet, u64::from(BPF_EXIST)).unwrap_or(());
-        return PASS;
+        return Verdict::PASS;
     }
-    UNDECIDED
+    Verdict::UNDECIDED
 }
 
 /// Whether the address belongs only to this node. An incoming packet with that source is spoofed.
@@ -158,7 +158,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
 /// active node passes all other packets to its stack. Other nodes may receive such packets during a failover,
 /// and refuse them, because their own stack would forward the packets.
 #[inline(never)]
-fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let headers = &scratch.headers;
     if headers.protocol == A::ICMP
         && headers.form == FORM_UNFRAGMENTED
@@ -168,7 +168,7 @@ fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     }
     let lease_end_ns = arp::lease_end_ns(headers.destination_be);
     if lease_end_ns != 0 && lease_end_ns + ADDRESS_LIFETIME_NS > arp::now_ns() {
-        return PASS;
+        return Verdict::PASS;
     }
-    refuse(DropReason::NotHeld)
+    Verdict::refuse(DropReason::NotHeld)
 }

@@ -9,6 +9,8 @@ use skep_ebpf_common::{
     MARK_SILENT, POLICY_OVERLAY, RST,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, TCP, Tuple, UDP};
+use skep_ebpf_programs::policy_decision::LocalEnds;
+use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
@@ -17,7 +19,6 @@ use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
 use crate::scratch::{Scratch, read_clock};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
-use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{flows, policy, reject};
 
 /// How many backends are tried before the client is refused. Retries are needed only while a node or its
@@ -26,20 +27,20 @@ const MAX_ATTEMPTS: u32 = 8;
 
 /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
 #[inline(always)]
-pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Code {
+pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
     match select_task(skb, scratch, backends) {
-        UNDECIDED => deliver_translated(skb, scratch),
-        code => code,
+        Verdict::UNDECIDED => deliver_translated(skb, scratch),
+        verdict => verdict,
     }
 }
 
 global! {
-    /// Sets `scratch.to` and returns [`UNDECIDED`], unless the packet gets a response or is dropped.
-    fn select_task(skb, scratch, backends) = find_or_create_flow
+    /// Sets `scratch.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is dropped.
+    fn select_task(skb, scratch, backends: u32) -> Verdict = find_or_create_flow
 }
 
 #[inline(always)]
-fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Code {
+fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
     read_clock(scratch);
     let headers = &scratch.headers;
     if headers.protocol == A::ICMP
@@ -49,10 +50,10 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
         return reject::echo(skb, scratch);
     }
     if headers.protocol != TCP && headers.protocol != UDP {
-        return drop(DropReason::UnsupportedProtocol);
+        return Verdict::drop(DropReason::UnsupportedProtocol);
     }
     if scratch.source_vip_be == headers.destination_be && hairpin_reply(scratch) {
-        return UNDECIDED;
+        return Verdict::UNDECIDED;
     }
     let tuple = scratch.headers.tuple;
     flows::set_vip_key(
@@ -74,9 +75,9 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
             flows::touch_forward(scratch, found);
             set_forward(scratch, task_be);
         }
-        _ if !opens => return refuse(DropReason::UnknownFlow),
+        _ if !opens => return Verdict::refuse(DropReason::UnknownFlow),
         _ => match pick(scratch, backends) {
-            task_be if task_be.is_none() => return refuse(DropReason::NoBackend),
+            task_be if task_be.is_none() => return Verdict::refuse(DropReason::NoBackend),
             task_be => {
                 scratch.value.dialed = tuple.destination_be.address();
                 scratch.value.dialed_port_be = tuple.destination_port_be;
@@ -87,13 +88,13 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
                 scratch.value.return_node = 0;
                 scratch.value.client_port_be = 0;
                 if !flows::create(scratch, FLOW_VIP) {
-                    return refuse(DropReason::FlowTableFull);
+                    return Verdict::refuse(DropReason::FlowTableFull);
                 }
                 set_forward(scratch, task_be);
             }
         },
     }
-    UNDECIDED
+    Verdict::UNDECIDED
 }
 
 /// Sets the task as the destination. If a task calls itself through its VIP, the VIP becomes the source.
@@ -241,35 +242,35 @@ fn end<A: Family>(scratch: &mut Scratch<A>) {
 
 /// Rewrites the packet to `scratch.to`, and sends it.
 #[inline(never)]
-fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let task_be = scratch.to.destination_be;
     let Some(endpoint) = endpoint(scratch, task_be) else {
-        return refuse(DropReason::NoSuchEndpoint);
+        return Verdict::refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = task_be.mac(endpoint.mac_tail);
     if ifindex == 0 && is_gone(node) {
         end(scratch);
-        return refuse(DropReason::DeadNode);
+        return Verdict::refuse(DropReason::DeadNode);
     }
     if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
-        let code = policy::between(scratch, policy::local_ends(ifindex), true);
-        if code != UNDECIDED {
-            return code;
+        let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), true);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
     }
     let remote = if ifindex == 0 { remote_of(scratch, node) } else { 0 };
     if ifindex == 0 && remote == 0 {
-        return refuse(DropReason::DeadNode);
+        return Verdict::refuse(DropReason::DeadNode);
     }
     // Check the size before the rewrite, because the ICMP error must quote the original packet.
     if ifindex == 0 && is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = scratch.gateway_be;
-        return TOO_BIG;
+        return Verdict::TOO_BIG;
     }
     if translate(skb, scratch) != 0 {
-        return drop(DropReason::RewriteFailed);
+        return Verdict::drop(DropReason::RewriteFailed);
     }
     if ifindex != 0 {
         to_local(skb, mac, ifindex)
