@@ -121,6 +121,8 @@ pub struct Datapath {
     /// The previous map layout, during an upgrade. Its programs keep forwarding until the first sync has
     /// filled the new maps.
     previous: Option<PreviousLayout>,
+    /// Whether the attached programs still have the logic for an upgrade that has ended.
+    needs_reload: bool,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: ArrayContents,
     /// Whether the policy may have changed since open connections were last evaluated.
@@ -183,6 +185,7 @@ impl Datapath {
             sockets: BTreeSet::new(),
             older,
             previous,
+            needs_reload: false,
             written: ArrayContents::default(),
             is_policy_dirty: true,
             alive_token: Arc::default(),
@@ -197,11 +200,15 @@ impl Datapath {
     /// # Errors
     /// Stops at the first map that cannot be written. A later call resumes there. Failures to attach an
     /// interface or to publish a port are listed in the report instead.
+    ///
+    /// If the IPv6 programs cannot be loaded, the rest is still synchronized before that error is returned,
+    /// except during an upgrade. A later call loads the missing programs.
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
         let mut report = SyncReport::default();
-        if !self.has_ipv6 && needs_ipv6(tables) {
-            program_loader::load_v6(&mut self.object, &self.pins)?;
-            self.has_ipv6 = true;
+        let ipv6 = self.load_ipv6(tables);
+        if ipv6.is_err() && self.previous.is_some() {
+            // Keep the previous layout's programs, because only they can forward IPv6.
+            return ipv6.map(|()| report);
         }
         let macs = macs(tables, &mut report);
         let mut desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
@@ -221,7 +228,17 @@ impl Datapath {
         report.removed += self.maps.local_addresses.prune(&local)?;
         report.removed += self.prune(&desired)?;
         self.remove_other_layouts();
-        Ok(report)
+        self.reload_after_upgrade();
+        ipv6.map(|()| report)
+    }
+
+    /// Loads the IPv6 programs, if `tables` needs them and they are not loaded yet.
+    fn load_ipv6(&mut self, tables: &Tables) -> Result<(), DatapathError> {
+        if !self.has_ipv6 && needs_ipv6(tables) {
+            program_loader::load_v6(&mut self.object, &self.pins)?;
+            self.has_ipv6 = true;
+        }
+        Ok(())
     }
 
     /// Adds network policy to `desired`, and returns the desired contents of `EGRESS_NETWORKS`.

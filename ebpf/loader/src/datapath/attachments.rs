@@ -157,10 +157,20 @@ impl Datapath {
             }
             !errors.is_empty()
         });
-        if self.previous.take().is_some()
-            && let Err(error) = self.reload()
-        {
-            tracing::warn!(error = %chain(&error), "programs keep running with a needless lookup in the old, empty flow tables");
+        self.needs_reload |= self.previous.take().is_some();
+    }
+
+    /// Removes the upgrade logic from the programs once the previous layout is gone. The next sync retries
+    /// after a failure.
+    pub(super) fn reload_after_upgrade(&mut self) {
+        if !self.needs_reload {
+            return;
+        }
+        match self.reload() {
+            Ok(()) => self.needs_reload = false,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "programs keep running with a needless lookup in the old, empty flow tables");
+            }
         }
     }
 
@@ -187,10 +197,12 @@ impl Datapath {
             self.config.max_flows,
             self.previous.as_ref(),
         );
-        self.object = program_loader::load(&source, &self.constants)?;
+        // Keep the current object until the new one is complete, because interfaces are attached from it.
+        let mut object = program_loader::load(&source, &self.constants)?;
         if self.has_ipv6 {
-            program_loader::load_v6(&mut self.object, &self.pins)?;
+            program_loader::load_v6(&mut object, &self.pins)?;
         }
+        self.object = object;
         self.hook = self.requested_hook;
         self.take_over()
     }

@@ -180,7 +180,8 @@ fn for_this_kernel(object: &[u8]) -> Result<Cow<'_, [u8]>, ObjectError> {
     Ok(Cow::Owned(adapted))
 }
 
-/// Loads the IPv6 programs. They are loaded on demand to save memory and verifier time.
+/// Loads the IPv6 programs. They are loaded on demand to save memory and verifier time. The call can be
+/// repeated after an error.
 pub fn load_v6(object: &mut Ebpf, pins: &Path) -> Result<(), ObjectError> {
     let names: Vec<&str> = V6.iter().map(|(name, _)| *name).collect();
     load_all(object, pins, &names)?;
@@ -188,7 +189,8 @@ pub fn load_v6(object: &mut Ebpf, pins: &Path) -> Result<(), ObjectError> {
         .try_for_each(|(name, slot)| set_tail_call(object, name, *slot))
 }
 
-/// Opens the cached programs, and loads and caches the others.
+/// Opens the cached programs, and loads and caches the others. After an error, some programs may be loaded
+/// or cached, and the next call completes the rest.
 fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<(), ObjectError> {
     let (pinned, missing): (Vec<&str>, Vec<&str>) = names
         .iter()
@@ -227,8 +229,15 @@ fn load_in_parallel(object: &mut Ebpf, names: &[&'static str]) -> Result<(), Obj
 
 fn load_one(program: &mut aya::programs::Program, name: &'static str) -> Result<(), ObjectError> {
     let failed = load_error(name);
-    let program: &mut SchedClassifier = program.try_into().map_err(failed)?;
-    program.load().map_err(failed)
+    load_once(program.try_into().map_err(failed)?).map_err(failed)
+}
+
+/// Loads a program, unless an earlier attempt has loaded it and then failed at a later step.
+fn load_once(program: &mut SchedClassifier) -> Result<(), ProgramError> {
+    match program.load() {
+        Err(ProgramError::AlreadyLoaded) => Ok(()),
+        result => result,
+    }
 }
 
 fn load_error(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + Copy {
@@ -260,7 +269,7 @@ pub fn load_into_slot(
 ) -> Result<(), ObjectError> {
     let failed = load_error(name);
     let program = classifier_mut(object, name)?;
-    program.load().map_err(failed)?;
+    load_once(program).map_err(failed)?;
     let put = program.fd().map_err(failed).and_then(|fd| {
         programs.set(slot, fd, 0).map_err(|source| ObjectError::TailCall {
             program: name,

@@ -19,6 +19,7 @@ mod host_sockets;
 mod ipv6;
 mod lab;
 mod lifecycle;
+mod load_retries;
 mod malformed;
 mod many_ports;
 mod mesh_traffic;
