@@ -85,11 +85,8 @@ impl LocalEnds {
     /// The ends of a local container's packet to the endpoint with this `ifindex`, which is 0 on other nodes.
     #[inline(always)]
     pub const fn from_sender_to(receiver_ifindex: u32) -> Self {
-        if receiver_ifindex == 0 {
-            Self::SENDER
-        } else {
-            Self(Self::SENDER.0 | Self::RECEIVER.0)
-        }
+        // With a branch here, the compiler would duplicate the caller's policy check.
+        Self(Self::SENDER.0 | ((receiver_ifindex != 0) as u32 * Self::RECEIVER.0))
     }
 
     #[inline(always)]
