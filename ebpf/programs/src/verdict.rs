@@ -33,7 +33,8 @@ impl Verdict {
     /// The packet is ARP or neighbour discovery, which `arp.rs` and `neighbour.rs` answer.
     pub const NEIGHBOUR: Self = Self(4);
     /// Drop the packet, and reply with an ICMP "packet too big" error. The error has the source
-    /// `scratch.icmp_source_be` and reports `scratch.mtu`. It is sent at the end of the program.
+    /// `scratch.reply.icmp_source_be` and reports `scratch.network.mtu`. It is sent at the end of the
+    /// program.
     pub const TOO_BIG: Self = Self(REPORT_MTU | DropReason::TooBig as u32);
 
     /// Drops the packet silently.

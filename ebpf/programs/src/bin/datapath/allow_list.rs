@@ -4,24 +4,22 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};
-use skep_ebpf_programs::headers::{FORM_ERROR, TCP, TCP_RST};
+use skep_ebpf_programs::headers::{FORM_ERROR, Headers, TCP, TCP_RST};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::link_layer::is_secondary;
 use crate::maps::{ALLOWED, PEERS};
-use crate::scratch::Scratch;
 
-/// Checks the client against the port's allow list. Runs on the entry node, for each packet to a port with
-/// such a list.
+/// Checks the client against the port's allow list, which has the number `set`. Runs on the entry node, for
+/// each packet to a port with such a list.
 #[inline(never)]
-pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Verdict {
-    let headers = &scratch.headers;
+pub fn check<A: Family>(headers: &Headers<A>, set: u32, ifindex: u32) -> Verdict {
     // Check the flow's source instead of the source in the IP header, because the packet may be an ICMP error
     // from a router.
     let address = headers.tuple.source_be.address();
     let key = AllowedKey {
-        set: scratch.published.allowed | A::KEY_BIT,
+        set: set | A::KEY_BIT,
         address,
     };
     if ALLOWED.get(Key::new(AllowedKey::BITS, key)).is_some() {
@@ -31,13 +29,12 @@ pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Verdict {
     if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
         return Verdict::UNDECIDED;
     }
-    reject(scratch, DropReason::NotAllowed)
+    reject(headers, DropReason::NotAllowed)
 }
 
 /// Returns the verdict for a packet of a client that may not connect.
 #[inline(always)]
-pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Verdict {
-    let headers = &scratch.headers;
+pub fn reject<A: Family>(headers: &Headers<A>, reason: DropReason) -> Verdict {
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return Verdict::drop(reason);
     }

@@ -16,23 +16,23 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, out_of};
 
-/// Handles ARP from a container. `scratch.network` must be the interface's network. ARP probes (RFC 5227) and
-/// announcements are dropped: they detect address conflicts, which cannot occur here.
+/// Handles ARP from a container. `scratch.network.vni` must be the interface's network. ARP probes (RFC 5227)
+/// and announcements are dropped: they detect address conflicts, which cannot occur here.
 #[inline(never)]
 pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let Some(arp) = parse::arp(skb) else {
         return Verdict::drop(DropReason::Malformed);
     };
     let key = SourceKey {
-        container: scratch.container,
-        address: Address::v4(arp_sender(scratch.network, arp.sender_mac, arp.sender_be)),
+        container: scratch.sender.container,
+        address: Address::v4(arp_sender(scratch.network.vni, arp.sender_mac, arp.sender_be)),
     };
     // SAFETY: the value consists of plain numbers.
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
         return Verdict::drop(DropReason::SpoofedArp);
     };
     let network = source.network;
-    let own = is_own_mac(scratch.container, arp.sender_mac, arp.sender_be);
+    let own = is_own_mac(scratch.sender.container, arp.sender_mac, arp.sender_be);
     if !own {
         return Verdict::drop(DropReason::SpoofedArp);
     }
@@ -42,16 +42,16 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     // Answer every request from the task's ingress address, whatever its target. The task replies to clients
     // of published ports from that address. A client may have an address inside one of the task's subnets,
     // and the task then sends an ARP request for the client.
-    let is_for_client = arp.sender_be == scratch.ingress_be;
+    let is_for_client = arp.sender_be == scratch.sender.ingress_be;
     // Look for the target both in the source address's network and in the interface's network. They can
     // differ, because a container may send on an interface other than the one that has the source address.
     if !is_for_client
         && !is_neighbour(network, arp.target_be)
-        && !is_neighbour(scratch.network, arp.target_be)
+        && !is_neighbour(scratch.network.vni, arp.target_be)
     {
         return Verdict::drop(DropReason::ArpUnknown);
     }
-    let mac = arp_mac(scratch.network, arp.target_be);
+    let mac = arp_mac(scratch.network.vni, arp.target_be);
     if skb.store(0, &arp_reply(&arp, mac)).is_err() {
         return Verdict::drop(DropReason::ReplyFailed);
     }

@@ -7,7 +7,7 @@ use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
     NETWORK_SUBNETS, NetworkValue, POLICY_OVERLAY, SourceKey,
 };
-use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -19,7 +19,7 @@ use crate::maps::{
     ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, SOURCES, control_port_be,
     data_port_be, probe_port_be, resolver_be,
 };
-use crate::scratch::{RETURN_PEER, Scratch};
+use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{arp, flows, gwbridge, mesh, policy, router_containers, transmit, vip};
@@ -42,27 +42,27 @@ pub fn run<A: Family>(
         }
         verdict => return verdict,
     }
-    if !flows::fragment_ports(scratch) {
+    if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
-    if A::KEY_BIT == 0 && scratch.headers.destination_be.address() == Address::v4(resolver_be()) {
+    if A::KEY_BIT == 0 && scratch.packet.headers.destination_be.address() == Address::v4(resolver_be()) {
         return to_resolver(skb, scratch);
     }
     route(skb, scratch)
 }
 
-/// Identifies and validates the sender. Sets the headers, container, network and source VIP in `scratch`.
+/// Identifies and validates the sender. Sets the headers, the network and the sender in `scratch`.
 #[inline(never)]
 fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     // SAFETY, here and below: values are plain numbers that user space replaces as a whole.
     let Some(interface) = (unsafe { INTERFACES.get(skb.ifindex() | A::KEY_BIT) }) else {
         return Verdict::drop(A::unknown(skb.ifindex()));
     };
-    scratch.container = interface.container;
-    scratch.network = interface.network;
-    scratch.ingress_be = A::of(&interface.ingress);
-    scratch.ingress_network = interface.ingress_network;
-    scratch.return_path = RETURN_PEER;
+    scratch.sender.container = interface.container;
+    scratch.network.vni = interface.network;
+    scratch.sender.ingress_be = A::of(&interface.ingress);
+    scratch.sender.ingress_network = interface.ingress_network;
+    scratch.reply.return_path = ReturnPath::Peer;
     scratch.policy.audited = 0;
     let Some(ethernet) = parse::ethernet(skb) else {
         return Verdict::drop(DropReason::Malformed);
@@ -72,31 +72,35 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         ETHERTYPE_ARP => return Verdict::NEIGHBOUR,
         _ => return Verdict::drop(DropReason::UnsupportedProtocol),
     }
-    if read_headers(skb, scratch) == 0 {
+    if read_headers(skb, &mut scratch.packet) == 0 {
         return Verdict::drop(DropReason::Malformed);
     }
-    let source_be = scratch.headers.source_be;
-    let destination_be = scratch.headers.destination_be;
+    let source_be = scratch.packet.headers.source_be;
+    let destination_be = scratch.packet.headers.destination_be;
     if !arp::is_own_mac(
-        scratch.container,
+        scratch.sender.container,
         ethernet.source,
         source_be.likely_tail(interface),
     ) {
         return Verdict::drop(DropReason::SpoofedMac);
     }
-    let verdict = A::classify(&scratch.headers);
+    let verdict = A::classify(&scratch.packet.headers);
     if verdict != Verdict::UNDECIDED {
         return verdict;
     }
     let is_primary_source = source_be == A::of(&interface.address);
     if is_primary_source {
-        scratch.source_vip_be = A::of(&interface.vip);
-        scratch.policy.flags = interface.policy;
-        enter(scratch, &interface.network_config);
-    } else if !find_source(scratch) {
+        scratch.sender.vip_be = A::of(&interface.vip);
+        scratch.sender.policy = interface.policy;
+        enter(
+            &mut scratch.network,
+            &scratch.packet.headers,
+            &interface.network_config,
+        );
+    } else if !find_source(&mut scratch.sender, &mut scratch.network, &scratch.packet.headers) {
         return FOREIGN_SOURCE;
     }
-    if let Some(reason) = invalid_reason(&scratch.headers) {
+    if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
     // The overlay does not flood multicast or broadcast.
@@ -111,7 +115,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 /// Other traffic must use the node's real addresses, where the firewall and `is_for_control` apply.
 #[inline(always)]
 fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     let port_be = headers.tuple.destination_port_be;
     let is_dns = port_be == DNS_PORT.to_be();
     let is_open = match headers.protocol {
@@ -131,7 +135,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::refuse(DropReason::NotForResolver);
     }
     // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
-    if !is_dns && scratch.policy.flags != 0 {
+    if !is_dns && scratch.sender.policy != 0 {
         let verdict = policy::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -144,60 +148,64 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 /// Looks up the packet's source address, which may belong to another interface of the same container. Returns
 /// `false` if the container does not own the address.
 #[inline(always)]
-fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
+fn find_source<A: Family>(
+    sender: &mut SenderScratch<A>,
+    network: &mut NetworkScratch<A>,
+    headers: &Headers<A>,
+) -> bool {
     let key = SourceKey {
-        container: scratch.container,
-        address: scratch.headers.source_be.address(),
+        container: sender.container,
+        address: headers.source_be.address(),
     };
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
         return false;
     };
-    scratch.network = source.network;
-    scratch.source_vip_be = A::of(&source.vip);
-    scratch.policy.flags = source.policy;
-    let Some(network) = (unsafe { NETWORKS.get(source.network | A::KEY_BIT) }) else {
+    network.vni = source.network;
+    sender.vip_be = A::of(&source.vip);
+    sender.policy = source.policy;
+    let Some(settings) = (unsafe { NETWORKS.get(source.network | A::KEY_BIT) }) else {
         return false;
     };
-    enter(scratch, network);
+    enter(network, headers, settings);
     true
 }
 
-/// Copies the settings of the sender's network into `scratch`.
+/// Copies the settings of the sender's network.
 #[inline(always)]
-fn enter<A: Family>(scratch: &mut Scratch<A>, network: &NetworkValue) {
-    scratch.mtu = network.mtu;
-    scratch.network_flags = network.flags;
-    scratch.encrypted = network.flags & NETWORK_ENCRYPTED;
-    scratch.gateway_be = A::of(&network.gateway);
-    scratch.inside = u32::from(scratch.headers.destination_be.is_inside(network));
+fn enter<A: Family>(network: &mut NetworkScratch<A>, headers: &Headers<A>, settings: &NetworkValue) {
+    network.mtu = settings.mtu;
+    network.flags = settings.flags;
+    network.encrypted = settings.flags & NETWORK_ENCRYPTED;
+    network.gateway_be = A::of(&settings.gateway);
+    network.inside = u32::from(headers.destination_be.is_inside(settings));
 }
 
 #[inline(always)]
 fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let flags = scratch.network_flags;
-    let destination_be = scratch.headers.destination_be;
-    let inside = scratch.inside != 0;
+    let flags = scratch.network.flags;
+    let destination_be = scratch.packet.headers.destination_be;
+    let inside = scratch.network.inside != 0;
     if flags & NETWORK_INGRESS != 0 {
-        let source_be = scratch.headers.tuple.source_be;
+        let source_be = scratch.packet.headers.tuple.source_be;
         let verdict = mesh::reply(skb, scratch, source_be);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
-    } else if !inside && !scratch.ingress_be.is_none() && scratch.headers.protocol == UDP {
+    } else if !inside && !scratch.sender.ingress_be.is_none() && scratch.packet.headers.protocol == UDP {
         // This may be a reply to a client of a published port, although its source is not the container's
         // ingress address. A UDP socket that is bound to the wildcard address takes its source from the
         // route, not from the request's destination.
-        let network = scratch.network;
-        let ingress_be = scratch.ingress_be;
-        scratch.network = scratch.ingress_network;
+        let network = scratch.network.vni;
+        let ingress_be = scratch.sender.ingress_be;
+        scratch.network.vni = scratch.sender.ingress_network;
         let verdict = mesh::reply(skb, scratch, ingress_be);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
-        scratch.network = network;
+        scratch.network.vni = network;
     }
-    let inside = inside || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network, destination_be);
-    if inside && destination_be != scratch.gateway_be {
+    let inside = inside || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network.vni, destination_be);
+    if inside && destination_be != scratch.network.gateway_be {
         return to_neighbour(skb, scratch);
     }
     if A::KEY_BIT == 0 && router_containers::has_next_hop(skb) {
@@ -209,28 +217,28 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if flags & NETWORK_INTERNAL != 0 {
         return Verdict::drop(DropReason::InternalNetwork);
     }
-    if is_for_control(scratch) {
+    if is_for_control(&scratch.packet.headers) {
         return Verdict::refuse(DropReason::ControlPort);
     }
     // Refuse packets that the host would route to another local container. Isolation must not depend on the
     // firewall, which other programs may flush.
-    let ifindex = transmit::route(skb, scratch.headers.source_be, destination_be);
+    let ifindex = transmit::route(skb, scratch.packet.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return Verdict::refuse(DropReason::OtherNetwork);
     }
     // `ifindex` is 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse the
     // packet, so that the client falls back to IPv4 at once.
-    if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
+    if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.network.gateway_be) {
         return Verdict::refuse(DropReason::NoWayOut);
     }
-    if scratch.policy.flags != 0 {
+    if scratch.sender.policy != 0 {
         let verdict = policy::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
     }
     skb.set_for_this_host();
-    if ifindex == 0 || destination_be == scratch.gateway_be {
+    if ifindex == 0 || destination_be == scratch.network.gateway_be {
         return gwbridge::to_host(skb, scratch);
     }
     Verdict::PASS
@@ -246,12 +254,12 @@ fn has_endpoint<A: Family>(network: u32, address_be: A) -> bool {
 /// destination: the packet would leave with this node's address, and other nodes trust VXLAN from that
 /// address.
 #[inline(always)]
-fn is_for_control<A: Family>(scratch: &Scratch<A>) -> bool {
-    let port_be = scratch.headers.tuple.destination_port_be;
-    match scratch.headers.protocol {
+fn is_for_control<A: Family>(headers: &Headers<A>) -> bool {
+    let port_be = headers.tuple.destination_port_be;
+    match headers.protocol {
         UDP if port_be == data_port_be() => true,
-        UDP if port_be == probe_port_be() => is_node(scratch.headers.destination_be),
-        TCP if port_be == control_port_be() => is_node(scratch.headers.destination_be),
+        UDP if port_be == probe_port_be() => is_node(headers.destination_be),
+        TCP if port_be == control_port_be() => is_node(headers.destination_be),
         _ => false,
     }
 }
@@ -266,8 +274,8 @@ fn is_node<A: Family>(address_be: A) -> bool {
 /// Sends the packet to another address in the same network.
 #[inline(always)]
 fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let destination_be = scratch.headers.destination_be;
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
+    let destination_be = scratch.packet.headers.destination_be;
+    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, destination_be)) }) else {
         return Verdict::drop(DropReason::NoSuchEndpoint);
     };
     if endpoint.kind == ENDPOINT_VIP {
@@ -277,7 +285,7 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
-    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
+    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.sender.policy & POLICY_OVERLAY != 0 {
         let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), false);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -286,7 +294,10 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if ifindex == 0 {
         return to_remote(skb, scratch, destination_be, node);
     }
-    if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
+    if !scratch.sender.vip_be.is_none()
+        && vip::reverse(&mut scratch.packet, &scratch.network, scratch.sender.vip_be)
+        && translate(skb, scratch) != 0
+    {
         return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
@@ -297,13 +308,13 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Verdict {
     // Check that the packet can be sent before rewriting it, because an error reply needs the original source
     // MAC.
-    let remote = remote_of(scratch, node);
+    let remote = remote_of(&mut scratch.network, node);
     if remote == 0 {
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &scratch.headers, scratch.mtu) {
-        scratch.icmp_source_be = scratch.gateway_be;
+    if is_too_big(skb, &scratch.packet.headers, scratch.network.mtu) {
+        scratch.reply.icmp_source_be = scratch.network.gateway_be;
         return Verdict::TOO_BIG;
     }
-    through_tunnel(skb, scratch, address_be, remote)
+    through_tunnel(skb, &scratch.network, address_be, remote)
 }

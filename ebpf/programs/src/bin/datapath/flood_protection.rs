@@ -8,55 +8,55 @@ use skep_ebpf_programs::flood_detection::VerifiedClient;
 
 use crate::family::Family;
 use crate::maps::{HANDSHAKES, KNOWN, OPENED, RECENT_SYNS, half_open_flows};
-use crate::scratch::Scratch;
+use crate::scratch::PacketScratch;
 
 /// Counts a SYN from outside. Returns 1 if the SYN must be dropped because of a flood. A flood begins when
 /// there are more unfinished handshakes than the half-open table can hold. Beyond that number, their flows
-/// would evict each other anyway.
+/// would evict each other anyway. `hash` is the hash of the SYN's flow.
 #[inline(never)]
-pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
+pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
         return 0;
     };
     // SAFETY, here and below: the values are plain integers that any CPU may write.
-    if !unsafe { &mut *handshakes }.begin(scratch.now_s, half_open_flows()) {
+    if !unsafe { &mut *handshakes }.begin(packet.now_s, half_open_flows()) {
         return 0;
     }
-    let (bucket, fingerprint) = bucket_of(&scratch.headers.tuple.source_be.address());
+    let (bucket, fingerprint) = bucket_of(&packet.headers.tuple.source_be.address());
     if KNOWN
         .get(bucket)
-        .is_some_and(|known| known.is(fingerprint, scratch.now_s))
+        .is_some_and(|known| known.is(fingerprint, packet.now_s))
     {
         return 0;
     }
-    let Some(recent) = RECENT_SYNS.get_ptr_mut(scratch.hash % SYN_BUCKETS) else {
+    let Some(recent) = RECENT_SYNS.get_ptr_mut(hash % SYN_BUCKETS) else {
         return 0;
     };
-    u32::from(!unsafe { &mut *recent }.check_and_insert((scratch.hash >> 16) as u16))
+    u32::from(!unsafe { &mut *recent }.check_and_insert((hash >> 16) as u16))
 }
 
-/// Records that the client of `scratch.key` has completed its handshake. Always returns 0.
+/// Records that the client of `packet.key` has completed its handshake. Always returns 0.
 #[inline(never)]
-pub fn record_handshake<A: Family>(scratch: &Scratch<A>) -> u32 {
-    let (bucket, fingerprint) = bucket_of(&scratch.key.client);
+pub fn record_handshake<A: Family>(packet: &PacketScratch<A>) -> u32 {
+    let (bucket, fingerprint) = bucket_of(&packet.key.client);
     if let (Some(handshakes), Some(known)) = (HANDSHAKES.get_ptr_mut(0), KNOWN.get_ptr_mut(bucket)) {
         unsafe {
             (*handshakes).finish();
-            *known = VerifiedClient::new(fingerprint, scratch.now_s);
+            *known = VerifiedClient::new(fingerprint, packet.now_s);
         }
     }
     0
 }
 
-/// Counts a new UDP flow of the client of `scratch.key`. Returns 1 if the flow exceeds the quota of the
+/// Counts a new UDP flow of the client of `packet.key`. Returns 1 if the flow exceeds the quota of the
 /// client's address (IPv6: its /64).
 #[inline(never)]
-pub fn is_over_quota<A: Family>(scratch: &Scratch<A>) -> u32 {
-    let bucket = client_hash(0, &scratch.key.client) as u32 % SENDER_BUCKETS;
+pub fn is_over_quota<A: Family>(packet: &PacketScratch<A>) -> u32 {
+    let bucket = client_hash(0, &packet.key.client) as u32 % SENDER_BUCKETS;
     let Some(opened) = OPENED.get_ptr_mut(bucket) else {
         return 0;
     };
-    u32::from(!unsafe { &mut *opened }.take(scratch.now_s))
+    u32::from(!unsafe { &mut *opened }.take(packet.now_s))
 }
 
 /// Returns a client's bucket and fingerprint.

@@ -6,6 +6,8 @@ use core::ops::ControlFlow::{Break, Continue};
 use skep_ebpf_common::flow_state::{acknowledges_close, is_closed};
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
+use skep_ebpf_programs::headers::Headers;
+use skep_ebpf_programs::mesh::State;
 
 use crate::bounded_loops::repeat;
 use crate::family::Family;
@@ -16,20 +18,20 @@ use crate::{backend_row, flows};
 
 global! {
     /// Returns 1 if the local task at `index` has the packet's flow. Also selects that task, by setting
-    /// `scratch.task` and `scratch.task_port`. A task without the flow is selected only if it can accept a
-    /// new flow and no task has been selected yet.
+    /// `scratch.selection.task` and `scratch.selection.task_port`. A task without the flow is selected only
+    /// if it can accept a new flow and no task has been selected yet.
     pub fn at_task(scratch, index: u32) -> u32 = find_and_select
 }
 
 #[inline(always)]
 fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
-    let Some(task) = backend_row::task(scratch, index) else {
+    let Some(task) = backend_row::task(&scratch.port.published, index) else {
         return 0;
     };
     let is_found = find_flow(scratch, A::of(&task.address));
-    if is_found || (scratch.task_port == NO_PORT && task.flags & TASK_DRAINING == 0) {
-        scratch.task = index;
-        scratch.task_port = scratch.port;
+    if is_found || (scratch.selection.task_port == NO_PORT && task.flags & TASK_DRAINING == 0) {
+        scratch.selection.task = index;
+        scratch.selection.task_port = scratch.selection.checked_port;
     }
     u32::from(is_found)
 }
@@ -37,33 +39,34 @@ fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
 /// Calls [`at_task`] for each local task. Returns 1 if a task has the flow.
 #[inline(always)]
 pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
-    scratch.found = 0;
+    scratch.selection.found = 0;
     let shared = &mut *scratch;
-    repeat(shared.published.tasks, move |index| {
-        if backend_row::task(shared, index).is_some_and(|task| task.node == node()) {
-            shared.found = at_task(shared, index);
+    repeat(shared.port.published.tasks, move |index| {
+        if backend_row::task(&shared.port.published, index).is_some_and(|task| task.node == node()) {
+            shared.selection.found = at_task(shared, index);
         }
-        if shared.found == 0 {
+        if shared.selection.found == 0 {
             Continue(())
         } else {
             Break(())
         }
     });
-    scratch.found
+    scratch.selection.found
 }
 
 /// Whether the task has the packet's flow. Tries the client's own port, and then the substitute (SNAT) ports.
 ///
-/// Sets `scratch.port` to the client port of the flow or, if there is no flow, to a port that a new flow can
-/// use. An unused port is preferred to the port of a closed flow, whose socket may be in TIME_WAIT.
+/// Sets `scratch.selection.checked_port` to the client port of the flow or, if there is no flow, to a port
+/// that a new flow can use. An unused port is preferred to the port of a closed flow, whose socket may be in
+/// TIME_WAIT.
 #[inline(always)]
 fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
-    let opens = scratch.headers.opens();
-    let tuple = scratch.headers.tuple;
-    scratch.port = NO_PORT;
+    let opens = scratch.packet.headers.opens();
+    let tuple = scratch.packet.headers.tuple;
+    scratch.selection.checked_port = NO_PORT;
     let mut closed_port = NO_PORT;
     for number in 0..SNAT_PORTS + 1 {
-        if scratch.port != NO_PORT && flows::have_own_ports() != 0 {
+        if scratch.selection.checked_port != NO_PORT && flows::have_own_ports() != 0 {
             return false;
         }
         let port_be = if number == 0 {
@@ -76,10 +79,16 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
                 number - 1,
             )
         };
-        flows::set_task_key(scratch, port_be, task_be);
-        let Some(found) = flows::find(scratch, FLOW_MESH) else {
-            if scratch.port == NO_PORT {
-                scratch.port = u32::from(port_be);
+        flows::set_task_key(
+            &mut scratch.packet,
+            &scratch.network,
+            &scratch.port.published,
+            port_be,
+            task_be,
+        );
+        let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) else {
+            if scratch.selection.checked_port == NO_PORT {
+                scratch.selection.checked_port = u32::from(port_be);
             }
             continue;
         };
@@ -93,20 +102,22 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             }
             continue;
         }
-        scratch.port = u32::from(port_be);
-        if !is_closed(found.value) || !opens && belongs_to_flow(scratch, found.value) {
+        scratch.selection.checked_port = u32::from(port_be);
+        if !is_closed(found.value)
+            || !opens && belongs_to_flow(&scratch.mesh.state, &scratch.packet.headers, found.value)
+        {
             return true;
         }
         if !opens {
             // The packet belongs to a newer connection with the same tuple, so remove the closed flow.
             // `belongs_to_flow` tells the two connections apart only for a while after a change of the task
             // list. After that, the closed flow would capture the newer connection's packets.
-            flows::remove_closed(&scratch.key);
+            flows::remove_closed(&scratch.packet.key);
         }
         return false;
     }
-    if scratch.port == NO_PORT {
-        scratch.port = closed_port;
+    if scratch.selection.checked_port == NO_PORT {
+        scratch.selection.checked_port = closed_port;
     }
     false
 }
@@ -115,6 +126,6 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
 /// however, the client may have reused its port for a newer connection to another task. The packet's
 /// acknowledgement number then decides.
 #[inline(always)]
-fn belongs_to_flow<A: Family>(scratch: &Scratch<A>, flow: &FlowValue) -> bool {
-    !scratch.mesh.unsettled || acknowledges_close(flow, scratch.headers.acknowledged)
+fn belongs_to_flow<A: Family>(state: &State, headers: &Headers<A>, flow: &FlowValue) -> bool {
+    !state.unsettled || acknowledges_close(flow, headers.acknowledged)
 }

@@ -10,11 +10,11 @@ use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, Outcome, Sample};
-use skep_ebpf_programs::headers::TCP;
+use skep_ebpf_programs::headers::{Headers, TCP};
 
 use crate::family::Family;
 use crate::maps::{SAMPLE_WINDOW, SAMPLES, WATCH};
-use crate::scratch::{RETURN_PEER, Scratch};
+use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::verdict::REPLY_SENT;
 
@@ -42,7 +42,7 @@ fn run<A: Family>(context: &TcContext) -> i32 {
     if let Some(scratch) = A::scratch() {
         if is_dropped || is_reported_here(scratch) {
             // Rare packets have their own budget, so that bulk traffic does not hide them.
-            let is_rare = is_dropped || audited(scratch) != 0 || opens_connection(scratch);
+            let is_rare = is_dropped || audited(scratch) != 0 || opens_connection(&scratch.packet.headers);
             let weight = scratch.sampler.weight(window(), is_rare);
             if weight != 0 {
                 emit_sample(&skb, scratch, weight, is_dropped);
@@ -69,13 +69,14 @@ pub fn action(skb: &Skb) -> i32 {
 /// container's packet, and the task's node for a packet to a published port.
 #[inline(always)]
 fn is_reported_here<A: Family>(scratch: &Scratch<A>) -> bool {
-    scratch.return_path == RETURN_PEER || (scratch.return_path != 0 && !scratch.to.destination_be.is_none())
+    scratch.reply.return_path == ReturnPath::Peer
+        || (scratch.reply.return_path != ReturnPath::Unknown && !scratch.packet.to.destination_be.is_none())
 }
 
 /// The drop reason that a rule in audit mode would have caused, or 0. Only packets from containers have one.
 #[inline(always)]
 fn audited<A: Family>(scratch: &Scratch<A>) -> u8 {
-    if scratch.return_path == RETURN_PEER {
+    if scratch.reply.return_path == ReturnPath::Peer {
         scratch.policy.audited as u8
     } else {
         0
@@ -83,8 +84,8 @@ fn audited<A: Family>(scratch: &Scratch<A>) -> u8 {
 }
 
 #[inline(always)]
-fn opens_connection<A: Family>(scratch: &Scratch<A>) -> bool {
-    scratch.headers.l4 != 0 && scratch.headers.protocol == TCP && scratch.headers.opens()
+fn opens_connection<A: Family>(headers: &Headers<A>) -> bool {
+    headers.l4 != 0 && headers.protocol == TCP && headers.opens()
 }
 
 /// The current sampling window. User space advances it.
@@ -95,13 +96,13 @@ fn window() -> u32 {
 
 #[inline(always)]
 fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropped: bool) {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     let mut sample = Sample {
-        network: scratch.network,
+        network: scratch.network.vni,
         ifindex: skb.ifindex(),
         packets: weight * skb.segments().max(1),
         dropped: if is_dropped { skb.cb(1) as u8 } else { 0 },
-        opens: u8::from(opens_connection(scratch)),
+        opens: u8::from(opens_connection(&scratch.packet.headers)),
         audited: audited(scratch),
         ..Sample::default()
     };
@@ -112,12 +113,12 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
         sample.destination_port_be = headers.tuple.destination_port_be;
         sample.protocol = headers.protocol;
         sample.bytes = weight * u32::from(headers.length);
-        sample.entry = scratch.entry;
+        sample.entry = scratch.mesh.entry;
         sample.refuses = u8::from(!is_dropped && headers.refuses());
     }
-    if !scratch.to.destination_be.is_none() {
-        sample.task = scratch.to.destination_be.address();
-        sample.task_port_be = scratch.to.destination_port_be;
+    if !scratch.packet.to.destination_be.is_none() {
+        sample.task = scratch.packet.to.destination_be.address();
+        sample.task_port_be = scratch.packet.to.destination_port_be;
     }
     // User space polls, because a wakeup costs far more than the sample. If the buffer is full, the sample is
     // lost and the counts are too low.
@@ -128,9 +129,9 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
 /// packet's values. Only the first samples of a `skep flows` run can still contain stale data.
 #[inline(always)]
 pub fn clear_sampled_fields<A: Family>(scratch: &mut Scratch<A>) {
-    scratch.headers.l4 = 0;
-    scratch.to.destination_be = A::default();
-    scratch.network = 0;
-    scratch.entry = 0;
-    scratch.return_path = 0;
+    scratch.packet.headers.l4 = 0;
+    scratch.packet.to.destination_be = A::default();
+    scratch.network.vni = 0;
+    scratch.mesh.entry = 0;
+    scratch.reply.return_path = ReturnPath::Unknown;
 }

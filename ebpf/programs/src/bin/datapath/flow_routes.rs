@@ -7,6 +7,7 @@ use core::ops::ControlFlow::Continue;
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::{Announcement, DropReason, MAX_ANNOUNCEMENTS, MeshHeader, RouteKey, RouteValue};
+use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::L3;
 use skep_ebpf_programs::parse::Ethernet;
 use skep_ebpf_programs::verdict::Verdict;
@@ -16,32 +17,32 @@ use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{PUBLISHED, ROUTES, mesh_vni, node};
-use crate::scratch::{Scratch, read_clock};
+use crate::scratch::{PortScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::to_mesh_node;
 
-/// The route of the packet's flow.
+/// Sets `key` to the packet's flow, and returns its route.
 #[inline(always)]
-pub fn find<A: Family>(scratch: &mut Scratch<A>) -> Option<RouteValue> {
-    let tuple = &scratch.headers.tuple;
-    scratch.route.key = RouteKey {
+pub fn find<A: Family>(key: &mut RouteKey, headers: &Headers<A>, port: &PortScratch) -> Option<RouteValue> {
+    let tuple = &headers.tuple;
+    *key = RouteKey {
         client: tuple.source_be.address(),
         dialed: tuple.destination_be.address(),
         client_port_be: tuple.source_port_be,
         dialed_port_be: tuple.destination_port_be,
-        protocol: scratch.headers.protocol,
-        dedicated: u8::from(scratch.dedicated != 0),
+        protocol: headers.protocol,
+        dedicated: u8::from(port.dedicated != 0),
         pad: 0,
     };
     // SAFETY: the value consists of plain numbers.
-    unsafe { ROUTES.get(&scratch.route.key) }.copied()
+    unsafe { ROUTES.get(&*key) }.copied()
 }
 
 /// Removes the route that [`find`] returned.
 #[inline(always)]
-pub fn remove<A: Family>(scratch: &Scratch<A>) {
+pub fn remove(key: &RouteKey) {
     // Another CPU may have removed the route already.
-    ROUTES.remove(&scratch.route.key).unwrap_or(());
+    ROUTES.remove(key).unwrap_or(());
 }
 
 /// Handles a frame of announcements from this node's agent.
@@ -50,7 +51,7 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>, ethernet: &Ethernet)
     match MeshHeader::read(ethernet.destination, ethernet.source) {
         None => Verdict::drop(DropReason::Malformed),
         Some(header) if header.node == node() => receive(skb, scratch, node()),
-        Some(header) => to_mesh_node(skb, scratch, mesh_vni(), header.node, header),
+        Some(header) => to_mesh_node(skb, &mut scratch.network, mesh_vni(), header.node, header),
     }
 }
 
@@ -62,11 +63,11 @@ global! {
 #[inline(always)]
 fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) -> Verdict {
     const SIZE: usize = size_of::<Announcement>();
-    read_clock(scratch);
+    scratch.packet.read_clock();
     let mut failed = 0;
     for index in 0..MAX_ANNOUNCEMENTS {
         // SAFETY: an announcement has no padding, and any bytes are valid.
-        let bytes = unsafe { &mut *(&raw mut scratch.route).cast::<[u8; SIZE]>() };
+        let bytes = unsafe { &mut *(&raw mut scratch.mesh.route).cast::<[u8; SIZE]>() };
         if skb.load_into(L3 + index * SIZE, bytes).is_err() {
             break;
         }
@@ -83,7 +84,7 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
 }
 
 global! {
-    /// Stores the announcement in `scratch.route`. Returns 1 if the table is full.
+    /// Stores the announcement in `scratch.mesh.route`. Returns 1 if the table is full.
     fn store(scratch, sender: u32) -> u32 = store_one
 }
 
@@ -93,38 +94,38 @@ global! {
 #[inline(always)]
 fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     // SAFETY: the value consists of plain numbers.
-    let Some(published) = (unsafe { PUBLISHED.get(scratch.route.key.port()) }) else {
+    let Some(published) = (unsafe { PUBLISHED.get(scratch.mesh.route.key.port()) }) else {
         return 0;
     };
-    scratch.published = *published;
-    let hash = u64::from_be(scratch.route.task_hash_be);
+    scratch.port.published = *published;
+    let hash = u64::from_be(scratch.mesh.route.task_hash_be);
     bisect(scratch, hash);
-    if !backend_row::task(scratch, scratch.task)
+    if !backend_row::task(&scratch.port.published, scratch.selection.task)
         .is_some_and(|task| task.task_hash == hash && task.node == sender)
     {
         return 0;
     }
     let route = RouteValue {
         node: sender,
-        task: scratch.task,
-        announced_s: scratch.now_s,
+        task: scratch.selection.task,
+        announced_s: scratch.packet.now_s,
     };
     u32::from(
         ROUTES
-            .insert(&scratch.route.key, &route, u64::from(BPF_ANY))
+            .insert(&scratch.mesh.route.key, &route, u64::from(BPF_ANY))
             .is_err(),
     )
 }
 
-/// Sets `scratch.task` to the last task whose hash is at most `hash`. This is a binary search that determines
-/// one bit of the index per step.
+/// Sets `scratch.selection.task` to the last task whose hash is at most `hash`. This is a binary search that
+/// determines one bit of the index per step.
 #[inline(always)]
 fn bisect<A: Family>(scratch: &mut Scratch<A>, hash: u64) {
-    scratch.task = 0;
+    scratch.selection.task = 0;
     repeat(u16::BITS, move |bit| {
-        let index = scratch.task | 0x8000_u32.wrapping_shr(bit);
-        if backend_row::task(scratch, index).is_some_and(|task| task.task_hash <= hash) {
-            scratch.task = index;
+        let index = scratch.selection.task | 0x8000_u32.wrapping_shr(bit);
+        if backend_row::task(&scratch.port.published, index).is_some_and(|task| task.task_hash <= hash) {
+            scratch.selection.task = index;
         }
         Continue(())
     });

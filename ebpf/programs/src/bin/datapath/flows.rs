@@ -8,7 +8,8 @@ use skep_ebpf_common::flow_state::{
     HalfOpen, TCP, from_client, from_task, is_control, is_open, needs_update,
 };
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, SEEN, SUSTAINED,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, PublishedValue, SEEN,
+    SUSTAINED,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
@@ -18,7 +19,7 @@ use crate::maps::{
     FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, HALF_OPEN_BUSY,
     HALF_OPEN_UDP, HALF_OPEN_VIP, OWN_PORTS, PRESSURE, UDP_BEFORE, VIP_BEFORE, moving,
 };
-use crate::scratch::Scratch;
+use crate::scratch::{NetworkScratch, PacketScratch};
 
 /// -EEXIST: the map already has the key (errno.h).
 const EXISTS: i32 = -17;
@@ -31,24 +32,42 @@ pub struct Found {
 
 #[inline(always)]
 pub fn set_vip_key<A: Family>(
-    scratch: &mut Scratch<A>,
+    packet: &mut PacketScratch<A>,
+    network: &NetworkScratch<A>,
     client_be: A,
     client_port_be: u16,
     vip_be: A,
     port_be: u16,
 ) {
-    set_key(scratch, FLOW_VIP, client_be, client_port_be, vip_be, port_be);
+    set_key(
+        packet,
+        network,
+        FLOW_VIP,
+        client_be,
+        client_port_be,
+        vip_be,
+        port_be,
+    );
 }
 
 #[inline(always)]
 pub fn set_mesh_key<A: Family>(
-    scratch: &mut Scratch<A>,
+    packet: &mut PacketScratch<A>,
+    network: &NetworkScratch<A>,
     client_be: A,
     client_port_be: u16,
     task_be: A,
     port_be: u16,
 ) {
-    set_key(scratch, FLOW_MESH, client_be, client_port_be, task_be, port_be);
+    set_key(
+        packet,
+        network,
+        FLOW_MESH,
+        client_be,
+        client_port_be,
+        task_be,
+        port_be,
+    );
 }
 
 /// The client's real port, before SNAT.
@@ -61,26 +80,33 @@ pub fn client_port(value: &FlowValue, key_port_be: u16) -> u16 {
     }
 }
 
-/// Sets `scratch.key` to the packet's flow at this task. `client_port_be` is the port after SNAT.
+/// Sets `packet.key` to the packet's flow at this task. `client_port_be` is the port after SNAT.
 #[inline(always)]
-pub fn set_task_key<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task_be: A) {
-    let source_be = scratch.headers.tuple.source_be;
-    let port_be = scratch.published.target_port_be;
-    set_mesh_key(scratch, source_be, client_port_be, task_be, port_be);
+pub fn set_task_key<A: Family>(
+    packet: &mut PacketScratch<A>,
+    network: &NetworkScratch<A>,
+    published: &PublishedValue,
+    client_port_be: u16,
+    task_be: A,
+) {
+    let source_be = packet.headers.tuple.source_be;
+    let port_be = published.target_port_be;
+    set_mesh_key(packet, network, source_be, client_port_be, task_be, port_be);
 }
 
 #[inline(always)]
 fn set_key<A: Family>(
-    scratch: &mut Scratch<A>,
+    packet: &mut PacketScratch<A>,
+    network: &NetworkScratch<A>,
     kind: u8,
     client_be: A,
     client_port_be: u16,
     server_be: A,
     server_port_be: u16,
 ) {
-    scratch.key = FlowKey {
-        network: scratch.network,
-        protocol: scratch.headers.protocol,
+    packet.key = FlowKey {
+        network: network.vni,
+        protocol: packet.headers.protocol,
         kind,
         pad: 0,
         client: client_be.address(),
@@ -90,14 +116,14 @@ fn set_key<A: Family>(
     };
 }
 
-/// Looks up `scratch.key`. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
+/// Looks up a flow. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
-pub fn find<A: Family>(scratch: &Scratch<A>, kind: u8) -> Option<Found> {
-    let found = lookup(&scratch.key, kind);
-    if found.is_some() || moving() == 0 || adopt(&scratch.key) == 0 {
+pub fn find(key: &FlowKey, kind: u8) -> Option<Found> {
+    let found = lookup(key, kind);
+    if found.is_some() || moving() == 0 || adopt(key) == 0 {
         return found;
     }
-    lookup(&scratch.key, kind)
+    lookup(key, kind)
 }
 
 #[inline(always)]
@@ -171,37 +197,37 @@ pub fn have_own_ports() -> u32 {
     u32::from(moving() == 0 && OWN_PORTS.get(0).is_some_and(|value| *value != 0))
 }
 
-/// Inserts `scratch.value` as a new flow under `scratch.key`. May overwrite a closed flow. Returns `false` if
+/// Inserts `packet.value` as a new flow under `packet.key`. May overwrite a closed flow. Returns `false` if
 /// the insert fails.
 #[inline(always)]
-pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
-    scratch.value.forward = if scratch.headers.protocol == TCP { 0 } else { SEEN };
-    scratch.value.reverse = 0;
-    scratch.value.last_seen_s = scratch.now_s;
-    scratch.value.pad = 0;
-    scratch.value.sequence = 0;
-    if scratch.value.client_port_be != 0
+pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
+    packet.value.forward = if packet.headers.protocol == TCP { 0 } else { SEEN };
+    packet.value.reverse = 0;
+    packet.value.last_seen_s = packet.now_s;
+    packet.value.pad = 0;
+    packet.value.sequence = 0;
+    if packet.value.client_port_be != 0
         && let Some(own_ports) = OWN_PORTS.get_ptr_mut(0)
     {
         // SAFETY: one number that any CPU may write.
         unsafe { *own_ports = 0 };
     }
-    if FLOWS.get_ptr_mut(&scratch.key).is_some() && FLOWS.remove(&scratch.key).is_err() {
+    if FLOWS.get_ptr_mut(&packet.key).is_some() && FLOWS.remove(&packet.key).is_err() {
         return false;
     }
-    let mut table = half_open(kind, scratch.key.protocol);
-    if has_quota(kind, scratch.key.protocol) {
+    let mut table = half_open(kind, packet.key.protocol);
+    if has_quota(kind, packet.key.protocol) {
         // Remove any older flow with the same key from the other UDP table, because the new flow replaces it.
         // Usually there is none.
-        if flood_protection::is_over_quota(scratch) == 0 {
-            HALF_OPEN_BUSY.remove(&scratch.key).unwrap_or(());
+        if flood_protection::is_over_quota(packet) == 0 {
+            HALF_OPEN_BUSY.remove(&packet.key).unwrap_or(());
         } else {
-            HALF_OPEN_UDP.remove(&scratch.key).unwrap_or(());
+            HALF_OPEN_UDP.remove(&packet.key).unwrap_or(());
             table = &HALF_OPEN_BUSY;
         }
     }
     if table
-        .insert(&scratch.key, &scratch.value, u64::from(BPF_ANY))
+        .insert(&packet.key, &packet.value, u64::from(BPF_ANY))
         .is_err()
     {
         return false;
@@ -210,32 +236,32 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     // looked up (kernel/bpf/bpf_lru_list.c). Without the lookup, a UDP flow that awaits its response would be
     // evicted before older, completed flows. TCP needs no lookup, because the task's kernel responds to a SYN
     // immediately.
-    scratch.key.protocol == TCP || table.get_ptr(&scratch.key).is_some()
+    packet.key.protocol == TCP || table.get_ptr(&packet.key).is_some()
 }
 
 /// Records a packet from the client. The flow may move to another table.
 #[inline(always)]
-pub fn touch_forward<A: Family>(scratch: &Scratch<A>, found: Found) {
-    if scratch.headers.form == FORM_ERROR {
+pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) {
+    if packet.headers.form == FORM_ERROR {
         return;
     }
-    if found.half_open && scratch.headers.protocol != TCP && found.value.last_seen_s != scratch.now_s {
+    if found.half_open && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
         found.value.forward |= SUSTAINED;
     }
-    update_last_seen(scratch, found.value);
-    if found.half_open || is_control(scratch.headers.tcp_flags) {
-        handle_client_packet(scratch, found.value, u32::from(found.half_open));
+    update_last_seen(packet, found.value);
+    if found.half_open || is_control(packet.headers.tcp_flags) {
+        handle_client_packet(packet, found.value, u32::from(found.half_open));
     }
 }
 
 /// Records a packet from the task. The flow may move to another table.
 #[inline(always)]
-pub fn touch_reverse<A: Family>(scratch: &Scratch<A>, found: Found) {
-    let headers = &scratch.headers;
+pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, found: Found) {
+    let headers = &packet.headers;
     if headers.form == FORM_ERROR {
         return;
     }
-    update_last_seen(scratch, found.value);
+    update_last_seen(packet, found.value);
     if headers.protocol != TCP {
         if found.value.reverse != SEEN {
             found.value.reverse = SEEN;
@@ -244,38 +270,41 @@ pub fn touch_reverse<A: Family>(scratch: &Scratch<A>, found: Found) {
         || is_control(headers.tcp_flags)
         || needs_update(found.value, headers.acknowledged)
     {
-        handle_task_packet(scratch, found.value, u32::from(found.half_open));
+        handle_task_packet(packet, found.value, u32::from(found.half_open));
     }
 }
 
 /// Updates a flow's state and table for a packet from the client. This slow path is a separate function, so
 /// that the verifier can merge its branches on return.
 #[inline(never)]
-fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
+fn handle_client_packet<A: Family>(
+    packet: &PacketScratch<A>,
+    flow: &mut FlowValue,
+    is_half_open: u32,
+) -> u32 {
     // Only outside clients can spoof their address, and only routing mesh flows have such clients.
-    let is_trusted = scratch.key.kind != FLOW_MESH;
-    let finishes =
-        scratch.headers.protocol == TCP && from_client(flow, &scratch.headers.segment(), is_trusted);
+    let is_trusted = packet.key.kind != FLOW_MESH;
+    let finishes = packet.headers.protocol == TCP && from_client(flow, &packet.headers.segment(), is_trusted);
     if finishes && flow.origin == ORIGIN_UPLINK {
-        flood_protection::record_handshake(scratch);
+        flood_protection::record_handshake(packet);
     }
-    move_to_table(scratch, flow, is_half_open)
+    move_to_table(packet, flow, is_half_open)
 }
 
 /// Updates a flow's state and table for a TCP segment from the task. UDP responses skip this function, so
 /// that a flow with just one request and one response stays in the half-open table.
 #[inline(never)]
-fn handle_task_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
-    from_task(flow, &scratch.headers.segment());
-    move_to_table(scratch, flow, is_half_open)
+fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
+    from_task(flow, &packet.headers.segment());
+    move_to_table(packet, flow, is_half_open)
 }
 
 /// Moves a flow to the table that matches its state. A closed flow moves to a half-open (LRU) table, so that
 /// short connections cannot fill the established table. An open flow moves to the established table. If that
 /// table is full, the flow stays where it is until user space has evicted other flows.
 #[inline(never)]
-fn move_to_table<A: Family>(scratch: &Scratch<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
-    let key = &scratch.key;
+fn move_to_table<A: Family>(packet: &PacketScratch<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
+    let key = &packet.key;
     if is_open(flow) == (is_half_open == 0) {
         return 0;
     }
@@ -293,7 +322,7 @@ fn move_to_table<A: Family>(scratch: &Scratch<A>, flow: &FlowValue, is_half_open
                 HALF_OPEN_BUSY.remove(key).unwrap_or(());
             }
         }
-        Err(_) => record_pressure(scratch.now_s),
+        Err(_) => record_pressure(packet.now_s),
     }
     0
 }
@@ -318,52 +347,52 @@ pub fn remove_closed(key: &FlowKey) {
 /// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per
 /// packet would bounce the cache line.
 #[inline(always)]
-fn update_last_seen<A: Family>(scratch: &Scratch<A>, value: &mut FlowValue) {
-    if value.last_seen_s != scratch.now_s {
-        value.last_seen_s = scratch.now_s;
+fn update_last_seen<A: Family>(packet: &PacketScratch<A>, value: &mut FlowValue) {
+    if value.last_seen_s != packet.now_s {
+        value.last_seen_s = packet.now_s;
     }
 }
 
 /// Removes the fragment entry of a datagram that goes to the node's stack. An earlier datagram to a published
 /// port may have had the same ID, and its entry would misdirect the later fragments.
 #[inline(always)]
-pub fn remove_fragment_entry<A: Family>(scratch: &mut Scratch<A>) {
-    set_fragment_key(scratch, 0);
+pub fn remove_fragment_entry<A: Family>(packet: &mut PacketScratch<A>) {
+    set_fragment_key(packet, 0);
     // Usually there is no entry.
-    FRAGMENTS.remove(&scratch.fragment).unwrap_or(());
+    FRAGMENTS.remove(&packet.fragment).unwrap_or(());
 }
 
 #[inline(always)]
-fn set_fragment_key<A: Family>(scratch: &mut Scratch<A>, network: u32) {
-    scratch.fragment = FragmentKey {
+fn set_fragment_key<A: Family>(packet: &mut PacketScratch<A>, network: u32) {
+    packet.fragment = FragmentKey {
         network,
-        source: scratch.headers.source_be.address(),
-        destination: scratch.headers.destination_be.address(),
-        datagram: scratch.headers.datagram,
+        source: packet.headers.source_be.address(),
+        destination: packet.headers.destination_be.address(),
+        datagram: packet.headers.datagram,
     };
 }
 
 /// Saves the ports of a first fragment, or looks them up for a later fragment. Returns `false` if the first
 /// fragment was not seen or the insert fails.
 #[inline(always)]
-pub fn fragment_ports<A: Family>(scratch: &mut Scratch<A>) -> bool {
-    let headers = &scratch.headers;
+pub fn fragment_ports<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>) -> bool {
+    let headers = &packet.headers;
     if headers.form != FORM_FIRST_FRAGMENT && headers.form != FORM_LATER_FRAGMENT {
         return true;
     }
-    set_fragment_key(scratch, scratch.network);
-    let headers = &scratch.headers;
+    set_fragment_key(packet, network.vni);
+    let headers = &packet.headers;
     if headers.form == FORM_LATER_FRAGMENT {
         // SAFETY, here and below: two plain numbers.
-        let mut ports = unsafe { FRAGMENTS.get(&scratch.fragment) };
+        let mut ports = unsafe { FRAGMENTS.get(&packet.fragment) };
         if ports.is_none() && moving() != 0 {
-            ports = unsafe { FRAGMENTS_BEFORE.get(&scratch.fragment) };
+            ports = unsafe { FRAGMENTS_BEFORE.get(&packet.fragment) };
         }
         let Some(ports) = ports else {
             return false;
         };
-        scratch.headers.tuple.source_port_be = ports.source_port_be;
-        scratch.headers.tuple.destination_port_be = ports.destination_port_be;
+        packet.headers.tuple.source_port_be = ports.source_port_be;
+        packet.headers.tuple.destination_port_be = ports.destination_port_be;
         return true;
     }
     let ports = FragmentValue {
@@ -371,6 +400,6 @@ pub fn fragment_ports<A: Family>(scratch: &mut Scratch<A>) -> bool {
         destination_port_be: headers.tuple.destination_port_be,
     };
     FRAGMENTS
-        .insert(&scratch.fragment, &ports, u64::from(BPF_ANY))
+        .insert(&packet.fragment, &ports, u64::from(BPF_ANY))
         .is_ok()
 }

@@ -7,7 +7,7 @@ use core::ops::RangeInclusive;
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_redirect;
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_INGRESS, Redirect};
-use skep_ebpf_programs::headers::{TCP, UDP};
+use skep_ebpf_programs::headers::{Headers, TCP, UDP};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
@@ -29,19 +29,19 @@ global! {
 
 #[inline(always)]
 fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let Some(entry) = entry_of(scratch.headers.source_be) else {
+    let Some(entry) = entry_of(scratch.packet.headers.source_be) else {
         return Verdict::PASS;
     };
-    let destination_be = scratch.headers.destination_be;
+    let destination_be = scratch.packet.headers.destination_be;
     if !is_host(entry, destination_be) {
         return Verdict::PASS;
     }
     let is_gateway = destination_be == ip(entry.gateway_be) || destination_be == ip(entry.bridge_address_be);
-    if is_gateway && is_agent_port(scratch) {
+    if is_gateway && is_agent_port(&scratch.packet.headers) {
         return Verdict::refuse(DropReason::ControlPort);
     }
-    scratch.to = scratch.headers.tuple;
-    scratch.to.source_be = ip(entry.alias_be);
+    scratch.packet.to = scratch.packet.headers.tuple;
+    scratch.packet.to.source_be = ip(entry.alias_be);
     if !rewrite(skb, scratch) || set_macs(skb, entry.bridge_mac, GATEWAY_MAC).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
@@ -55,11 +55,11 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdi
 /// isolation does not depend on the firewall.
 #[inline(always)]
 pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
-    let destination_be = scratch.headers.destination_be;
+    let destination_be = scratch.packet.headers.destination_be;
     let Some(entry) = entry_of(destination_be) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
-    if entry.alias_be != destination_be || !is_host(entry, scratch.headers.source_be) {
+    if entry.alias_be != destination_be || !is_host(entry, scratch.packet.headers.source_be) {
         return Verdict::drop(DropReason::OtherNetwork);
     }
     if entry.has_egress_rules != 0 {
@@ -68,8 +68,8 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
             return verdict;
         }
     }
-    scratch.to = scratch.headers.tuple;
-    scratch.to.destination_be = entry.address_be;
+    scratch.packet.to = scratch.packet.headers.tuple;
+    scratch.packet.to.destination_be = entry.address_be;
     if !rewrite(skb, scratch) {
         return Verdict::drop(DropReason::RewriteFailed);
     }
@@ -81,7 +81,7 @@ fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
     let is_done = translate(skb, scratch) == 0;
     // Clear the translated destination. `flow_monitor.rs` would otherwise report it as the task behind a VIP
     // or a published port.
-    scratch.to.destination_be = A::default();
+    scratch.packet.to.destination_be = A::default();
     is_done
 }
 
@@ -102,9 +102,9 @@ fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
 }
 
 #[inline(always)]
-fn is_agent_port<A: Family>(scratch: &Scratch<A>) -> bool {
-    let port_be = scratch.headers.tuple.destination_port_be;
-    matches!(scratch.headers.protocol, TCP | UDP)
+fn is_agent_port<A: Family>(headers: &Headers<A>) -> bool {
+    let port_be = headers.tuple.destination_port_be;
+    matches!(headers.protocol, TCP | UDP)
         && (port_be == control_port_be() || AGENT_PORTS.contains(&u16::from_be(port_be)))
 }
 

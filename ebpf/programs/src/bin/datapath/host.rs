@@ -10,7 +10,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::headers::read_headers;
 use crate::maps::{is_host_placeholder, node};
-use crate::scratch::{RETURN_PLAIN, Scratch};
+use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::{arp, flow_routes, flows, gwbridge, mesh};
 
@@ -25,27 +25,27 @@ pub fn run(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
         ETHERTYPE_ROUTES => return flow_routes::from_host(skb, scratch, &ethernet),
         _ => return Verdict::drop(DropReason::UnsupportedProtocol),
     }
-    if read_headers(skb, scratch) == 0 {
+    if read_headers(skb, &mut scratch.packet) == 0 {
         return Verdict::drop(DropReason::Malformed);
     }
-    scratch.return_path = RETURN_PLAIN;
-    let destination_be = scratch.headers.destination_be;
+    scratch.reply.return_path = ReturnPath::Plain;
+    let destination_be = scratch.packet.headers.destination_be;
     if !is_host_placeholder(destination_be) {
         return gwbridge::from_host(skb, scratch);
     }
-    if let Some(reason) = invalid_reason(&scratch.headers) {
+    if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    scratch.network = 0;
-    scratch.flags = 0;
-    scratch.dedicated = u32::from(is_placeholder(destination_be));
-    if !flows::fragment_ports(scratch) {
+    scratch.network.vni = 0;
+    scratch.mesh.flow_flags = 0;
+    scratch.port.dedicated = u32::from(is_placeholder(destination_be));
+    if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     if !mesh::find_port(scratch) {
         return Verdict::refuse(DropReason::NoBackend);
     }
-    scratch.entry = node();
-    scratch.origin = u32::from(ORIGIN_HOST);
+    scratch.mesh.entry = node();
+    scratch.mesh.origin = u32::from(ORIGIN_HOST);
     mesh::forward(skb, scratch)
 }

@@ -2,14 +2,13 @@
 //! its agent is down. `ingress/failover/src/io/echo.rs` sends the packets.
 
 use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
-use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, UDP};
+use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{PEERS, probe_port_be};
 use crate::reject::swap_macs;
-use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::out_of;
 
@@ -18,8 +17,7 @@ const UDP_HEADER: usize = 8;
 /// Whether the packet has the size and port of an echo packet. Packets from the probe port are excluded, so
 /// that echoes cannot loop.
 #[inline(always)]
-pub fn is_candidate<A: Family>(scratch: &Scratch<A>) -> bool {
-    let headers = &scratch.headers;
+pub fn is_candidate<A: Family>(headers: &Headers<A>) -> bool {
     headers.protocol == UDP
         && headers.form == FORM_UNFRAGMENTED
         && headers.tuple.destination_port_be == probe_port_be()
@@ -30,8 +28,7 @@ pub fn is_candidate<A: Family>(scratch: &Scratch<A>) -> bool {
 /// Sends the packet back if it is an echo packet from another node. Swapping addresses and ports changes no
 /// checksum.
 #[inline(never)]
-pub fn reflect<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let headers = &scratch.headers;
+pub fn reflect<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> Verdict {
     let udp = L3 + A::HEADER;
     // SAFETY: only the presence of the entry matters.
     let is_from_node = unsafe { PEERS.get(headers.source_be.address()) }.is_some();

@@ -4,11 +4,11 @@
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_TTL_S, MESH_DEDICATED,
-    MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK,
-    OWN_MULTIHOMED, PublishedKey, published,
+    Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
+    MESH_DEDICATED, MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST,
+    ORIGIN_UPLINK, OWN_MULTIHOMED, PublishedKey, PublishedValue, published,
 };
-use skep_ebpf_programs::headers::{TCP, Tuple};
+use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -19,7 +19,7 @@ use crate::maps::{
     ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
     mesh_vni_forwarded, node,
 };
-use crate::scratch::{RETURN_MESH, Scratch, read_clock};
+use crate::scratch::{NetworkScratch, PacketScratch, ReplyScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
@@ -29,47 +29,54 @@ use crate::{backend_row, flood_protection, flows, link_layer};
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
 pub fn find_port<A: Family>(scratch: &mut Scratch<A>) -> bool {
-    let tuple = scratch.headers.tuple;
+    let tuple = scratch.packet.headers.tuple;
     let key = PublishedKey {
-        address: if scratch.dedicated != 0 {
+        address: if scratch.port.dedicated != 0 {
             tuple.destination_be.address()
         } else {
             Address::default()
         },
-        protocol: u16::from(scratch.headers.protocol) | A::PUBLISHED,
+        protocol: u16::from(scratch.packet.headers.protocol) | A::PUBLISHED,
         port_be: tuple.destination_port_be,
     };
     // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     let Some(published) = (unsafe { PUBLISHED.get(key) }) else {
         return false;
     };
-    scratch.published = *published;
-    scratch.network = published.network;
+    scratch.port.published = *published;
+    scratch.network.vni = published.network;
     // A node without tasks may not know the ingress network. In that case, only the path MTU to the task's
     // node limits the packet's size.
-    scratch.mtu = unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) }.map_or(u32::MAX, |n| n.mtu);
+    scratch.network.mtu =
+        unsafe { NETWORKS.get(scratch.network.vni | A::KEY_BIT) }.map_or(u32::MAX, |n| n.mtu);
     let client = tuple.source_be.address();
     let hash = flow_hash(
-        scratch.published.seed,
+        scratch.port.published.seed,
         &client,
         tuple.source_port_be,
         tuple.destination_port_be,
-        scratch.headers.protocol,
+        scratch.packet.headers.protocol,
     );
-    scratch.hash = hash as u32;
+    scratch.port.hash = hash as u32;
     true
 }
 
-/// Fills `scratch.value` for a new flow. `client_port_be` is the port after SNAT. The caller sets the flags,
+/// Fills the value of a new flow. `client_port_be` is the port after SNAT. The caller sets the flags,
 /// origin and return node.
 #[inline(always)]
-fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Address) {
-    let tuple = scratch.headers.tuple;
-    scratch.value.dialed = tuple.destination_be.address();
-    scratch.value.dialed_port_be = tuple.destination_port_be;
-    scratch.value.task = task;
-    scratch.value.task_port_be = scratch.published.target_port_be;
-    scratch.value.client_port_be = if client_port_be == tuple.source_port_be {
+fn set_value<A: Family>(
+    value: &mut FlowValue,
+    headers: &Headers<A>,
+    published: &PublishedValue,
+    client_port_be: u16,
+    task: Address,
+) {
+    let tuple = headers.tuple;
+    value.dialed = tuple.destination_be.address();
+    value.dialed_port_be = tuple.destination_port_be;
+    value.task = task;
+    value.task_port_be = published.target_port_be;
+    value.client_port_be = if client_port_be == tuple.source_port_be {
         0
     } else {
         tuple.source_port_be
@@ -77,16 +84,16 @@ fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Add
 }
 
 global! {
-    /// Handles a client's packet after [`find_port`]. The caller must set `entry`, `origin` and `return_path`
-    /// in `scratch`. For a packet from another node, it must also set `mesh`.
+    /// Handles a client's packet after [`find_port`]. The caller must set `mesh.entry`, `mesh.origin` and
+    /// `reply.return_path` in `scratch`. For a packet from another node, it must also set `mesh.state`.
     pub fn forward(skb, scratch) -> Verdict = decide_and_execute
 }
 
 #[inline(always)]
 fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    read_clock(scratch);
+    scratch.packet.read_clock();
     backend_row::choose(scratch);
-    if scratch.return_path != RETURN_MESH {
+    if scratch.reply.return_path != ReturnPath::Mesh {
         enter(scratch);
     }
     decide(scratch);
@@ -96,21 +103,21 @@ fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Ver
 /// Executes the chosen action. This is a separate function, so that it uses no stack while [`decide`] runs.
 #[inline(never)]
 fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    match scratch.mesh.action {
+    match scratch.mesh.state.action {
         Action::Deliver | Action::Open => deliver(skb, scratch),
         Action::Forward | Action::Miss => forward_to_node(skb, scratch),
-        Action::Refuse => no_task(scratch),
+        Action::Refuse => no_task(&scratch.packet.headers, &scratch.port.published, &scratch.reply),
         Action::Collision => Verdict::refuse(DropReason::FlowCollision),
         Action::Throttle | Action::Visit => Verdict::drop(DropReason::SearchLimit),
     }
 }
 
 #[inline(always)]
-fn no_task<A: Family>(scratch: &Scratch<A>) -> Verdict {
-    if !scratch.headers.opens() {
+fn no_task<A: Family>(headers: &Headers<A>, published: &PublishedValue, reply: &ReplyScratch<A>) -> Verdict {
+    if !headers.opens() {
         return Verdict::refuse(DropReason::UnknownFlow);
     }
-    if scratch.return_path == RETURN_MESH && scratch.headers.protocol == TCP && scratch.published.tasks != 0 {
+    if reply.return_path == ReturnPath::Mesh && headers.protocol == TCP && published.tasks != 0 {
         // The port has tasks, but none could take the connection here. The nodes' task lists can differ
         // briefly, so drop the SYN without a reset. The client then retransmits it.
         return Verdict::drop(DropReason::NoBackend);
@@ -122,21 +129,21 @@ fn no_task<A: Family>(scratch: &Scratch<A>) -> Verdict {
 /// packet.
 #[inline(always)]
 fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let (kind, next) = match scratch.mesh.action {
-        Action::Miss => (MESH_MISS, scratch.entry),
-        _ => (MESH_FORWARD, scratch.mesh.target),
+    let (kind, next) = match scratch.mesh.state.action {
+        Action::Miss => (MESH_MISS, scratch.mesh.entry),
+        _ => (MESH_FORWARD, scratch.mesh.state.target),
     };
     // Check that the packet can be sent before rewriting it, because an error reply may need the original
     // source MAC.
-    let remote = mesh_remote_of(scratch, next);
+    let remote = mesh_remote_of(&mut scratch.network, next);
     if remote == 0 {
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &scratch.headers, scratch.mtu) {
-        scratch.icmp_source_be = scratch.headers.destination_be;
+    if is_too_big(skb, &scratch.packet.headers, scratch.network.mtu) {
+        scratch.reply.icmp_source_be = scratch.packet.headers.destination_be;
         return Verdict::TOO_BIG;
     }
-    let vni = if kind == MESH_FORWARD && scratch.mesh.hop == 1 {
+    let vni = if kind == MESH_FORWARD && scratch.mesh.state.hop == 1 {
         mesh_vni()
     } else {
         mesh_vni_forwarded()
@@ -144,12 +151,14 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdic
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     let header = MeshHeader {
         kind,
-        hop: scratch.mesh.hop,
-        flags: flag(scratch.flags & u32::from(FLOW_INGRESS) != 0, MESH_INGRESS)
-            | flag(scratch.dedicated != 0, MESH_DEDICATED)
-            | flag(scratch.mesh.unsettled, MESH_UNSETTLED),
-        cursor: scratch.mesh.cursor,
-        node: scratch.entry,
+        hop: scratch.mesh.state.hop,
+        flags: flag(
+            scratch.mesh.flow_flags & u32::from(FLOW_INGRESS) != 0,
+            MESH_INGRESS,
+        ) | flag(scratch.port.dedicated != 0, MESH_DEDICATED)
+            | flag(scratch.mesh.state.unsettled, MESH_UNSETTLED),
+        cursor: scratch.mesh.state.cursor,
+        node: scratch.mesh.entry,
     };
     let (destination, source) = header.macs();
     if set_macs(skb, destination, source).is_err() {
@@ -160,12 +169,12 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdic
 
 #[inline(always)]
 fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let Some(task) = backend_row::task(scratch, scratch.task) else {
+    let Some(task) = backend_row::task(&scratch.port.published, scratch.selection.task) else {
         return Verdict::refuse(DropReason::NoBackend);
     };
     let address = task.address;
     let task_be = A::of(&address);
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, task_be)) }) else {
+    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, task_be)) }) else {
         return Verdict::refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
@@ -173,42 +182,55 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if ifindex == 0 {
         return Verdict::refuse(DropReason::NotLocal);
     }
-    let client_port_be = scratch.task_port as u16;
-    flows::set_task_key(scratch, client_port_be, task_be);
-    let mut flags = scratch.flags as u8;
-    if scratch.published.flags & published::DSR != 0 && scratch.origin == u32::from(ORIGIN_UPLINK) {
+    let client_port_be = scratch.selection.task_port as u16;
+    flows::set_task_key(
+        &mut scratch.packet,
+        &scratch.network,
+        &scratch.port.published,
+        client_port_be,
+        task_be,
+    );
+    let mut flags = scratch.mesh.flow_flags as u8;
+    if scratch.port.published.flags & published::DSR != 0 && scratch.mesh.origin == u32::from(ORIGIN_UPLINK) {
         flags |= FLOW_DSR;
     }
-    if scratch.mesh.action == Action::Open {
-        let is_outside_tcp = scratch.origin == u32::from(ORIGIN_UPLINK) && scratch.headers.protocol == TCP;
-        if is_outside_tcp && flood_protection::must_retransmit(scratch) != 0 {
+    if scratch.mesh.state.action == Action::Open {
+        let is_outside_tcp =
+            scratch.mesh.origin == u32::from(ORIGIN_UPLINK) && scratch.packet.headers.protocol == TCP;
+        if is_outside_tcp && flood_protection::must_retransmit(&scratch.packet, scratch.port.hash) != 0 {
             return Verdict::drop(DropReason::SynFlood);
         }
-        set_value(scratch, client_port_be, address);
-        scratch.value.origin = scratch.origin as u8;
-        scratch.value.flags = flags;
-        scratch.value.return_node = scratch.entry;
-        if !flows::create(scratch, FLOW_MESH) {
+        set_value(
+            &mut scratch.packet.value,
+            &scratch.packet.headers,
+            &scratch.port.published,
+            client_port_be,
+            address,
+        );
+        scratch.packet.value.origin = scratch.mesh.origin as u8;
+        scratch.packet.value.flags = flags;
+        scratch.packet.value.return_node = scratch.mesh.entry;
+        if !flows::create(&mut scratch.packet, FLOW_MESH) {
             return Verdict::refuse(DropReason::FlowTableFull);
         }
-    } else if let Some(found) = flows::find(scratch, FLOW_MESH) {
+    } else if let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) {
         // Update the flow's return path, because a failover or a change of upstream routing may have moved
         // the client's packets to another entry node.
-        if found.value.return_node != scratch.entry
-            || found.value.origin != scratch.origin as u8
+        if found.value.return_node != scratch.mesh.entry
+            || found.value.origin != scratch.mesh.origin as u8
             || found.value.flags != flags
         {
-            found.value.return_node = scratch.entry;
-            found.value.origin = scratch.origin as u8;
+            found.value.return_node = scratch.mesh.entry;
+            found.value.origin = scratch.mesh.origin as u8;
             found.value.flags = flags;
         }
-        flows::touch_forward(scratch, found);
+        flows::touch_forward(&scratch.packet, found);
     }
-    scratch.to = Tuple {
-        source_be: scratch.headers.tuple.source_be,
+    scratch.packet.to = Tuple {
+        source_be: scratch.packet.headers.tuple.source_be,
         source_port_be: client_port_be,
         destination_be: task_be,
-        destination_port_be: scratch.published.target_port_be,
+        destination_port_be: scratch.port.published.target_port_be,
     };
     if translate(skb, scratch) != 0 {
         return Verdict::drop(DropReason::RewriteFailed);
@@ -217,28 +239,35 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 }
 
 /// Handles a task's reply to a client of a published port. Applies only if `task_be` has a matching routing
-/// mesh flow in `scratch.network`. Sets the source to the address that the client dialed. The packet leaves
-/// through the node that [`exit_node`] selects, or directly in mode `dsr`.
+/// mesh flow in `scratch.network.vni`. Sets the source to the address that the client dialed. The packet
+/// leaves through the node that [`exit_node`] selects, or directly in mode `dsr`.
 #[inline(never)]
 pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Verdict {
-    let tuple = scratch.headers.tuple;
+    let tuple = scratch.packet.headers.tuple;
     let client = (tuple.destination_be, tuple.destination_port_be);
-    flows::set_mesh_key(scratch, client.0, client.1, task_be, tuple.source_port_be);
-    let Some(found) = flows::find(scratch, FLOW_MESH) else {
+    flows::set_mesh_key(
+        &mut scratch.packet,
+        &scratch.network,
+        client.0,
+        client.1,
+        task_be,
+        tuple.source_port_be,
+    );
+    let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) else {
         return Verdict::UNDECIDED;
     };
-    read_clock(scratch);
+    scratch.packet.read_clock();
     let dialed_be = A::of(&found.value.dialed);
     let return_node = found.value.return_node;
     let origin = found.value.origin;
     let flags = u32::from(found.value.flags);
-    scratch.to = Tuple {
+    scratch.packet.to = Tuple {
         source_be: dialed_be,
         source_port_be: found.value.dialed_port_be,
         destination_be: client.0,
         destination_port_be: flows::client_port(found.value, client.1),
     };
-    flows::touch_reverse(scratch, found);
+    flows::touch_reverse(&scratch.packet, found);
     let client_be = client.0;
     // In mode `dsr`, look up the route to the client. If the client is this node itself, there is no route,
     // and the reply returns through the entry node.
@@ -253,12 +282,12 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     } else if is_host_client {
         return_node
     } else {
-        exit_node(scratch, flags, dialed_be, return_node)
+        exit_node(&scratch.packet, flags, dialed_be, return_node)
     };
     let remote = if exit == node() {
         0
     } else {
-        mesh_remote_of(scratch, exit)
+        mesh_remote_of(&mut scratch.network, exit)
     };
     // If the node through which the reply should leave is no longer in the swarm, send it from this node,
     // provided that this node has the dialed address.
@@ -266,8 +295,8 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     if !here && remote == 0 {
         return Verdict::drop(DropReason::DeadNode);
     }
-    if !here && is_too_big(skb, &scratch.headers, scratch.mtu) {
-        scratch.icmp_source_be = gateway_of(scratch);
+    if !here && is_too_big(skb, &scratch.packet.headers, scratch.network.mtu) {
+        scratch.reply.icmp_source_be = gateway_of(&scratch.network, &scratch.packet.headers);
         return Verdict::TOO_BIG;
     }
     if translate(skb, scratch) != 0 {
@@ -294,12 +323,12 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
 /// If the entry node or its agent is down, and this node also has the address (as with anycast), the reply
 /// leaves from this node.
 #[inline(always)]
-pub fn exit_node<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, entry_node: u32) -> u32 {
+pub fn exit_node<A: Family>(packet: &PacketScratch<A>, flags: u32, dialed_be: A, entry_node: u32) -> u32 {
     let here = node();
     let address = dialed_be.address();
     if flags & u32::from(FLOW_INGRESS) != 0 {
         let holder = match unsafe { HOLDERS.get(address) } {
-            Some(entry) if scratch.now_s > entry.updated_s + HOLDER_TTL_S => return entry_node,
+            Some(entry) if packet.now_s > entry.updated_s + HOLDER_TTL_S => return entry_node,
             Some(entry) => entry.node,
             None => 0,
         };
@@ -354,10 +383,10 @@ fn to_host(skb: &mut Skb) -> Verdict {
 
 /// The source address of "packet too big" errors to a container.
 #[inline(always)]
-fn gateway_of<A: Family>(scratch: &Scratch<A>) -> A {
+fn gateway_of<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>) -> A {
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    match unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) } {
-        Some(network) => A::of(&network.gateway),
-        None => scratch.headers.destination_be,
+    match unsafe { NETWORKS.get(network.vni | A::KEY_BIT) } {
+        Some(settings) => A::of(&settings.gateway),
+        None => headers.destination_be,
     }
 }

@@ -4,36 +4,36 @@
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::published::{PASSED, WAS_PASSED};
-use skep_ebpf_programs::headers::TCP;
+use skep_ebpf_programs::headers::{Headers, TCP};
 
 use crate::family::Family;
 use crate::maps::PASSED_FLOWS;
-use crate::scratch::Scratch;
+use crate::scratch::PortScratch;
 
 /// Whether the packet must go to the node's stack. Call this only after `mesh::find_port` has succeeded.
 #[inline(always)]
-pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
-    let flags = scratch.published.flags;
+pub fn is_passed<A: Family>(port: &PortScratch, headers: &Headers<A>) -> bool {
+    let flags = port.published.flags;
     if flags & (PASSED | WAS_PASSED) == 0 {
         return false;
     }
-    if scratch.headers.protocol != TCP {
+    if headers.protocol != TCP {
         return flags & PASSED != 0;
     }
-    let is_known = PASSED_FLOWS.get_ptr(scratch.hash).is_some();
+    let is_known = PASSED_FLOWS.get_ptr(port.hash).is_some();
     if flags & PASSED != 0 {
         if !is_known {
             // The LRU map evicts its oldest entry, so this cannot fail.
             PASSED_FLOWS
-                .insert(scratch.hash, scratch.hash, u64::from(BPF_ANY))
+                .insert(port.hash, port.hash, u64::from(BPF_ANY))
                 .unwrap_or(());
         }
         return true;
     }
-    if is_known && scratch.headers.opens() {
+    if is_known && headers.opens() {
         // The client is reusing its port for a new connection, so forget the old one. The removal fails only
         // if another CPU has already removed the entry.
-        PASSED_FLOWS.remove(scratch.hash).unwrap_or(());
+        PASSED_FLOWS.remove(port.hash).unwrap_or(());
         return false;
     }
     is_known

@@ -25,26 +25,26 @@ const NEXT_HEADER_OFFSET: usize = L3 + 6;
 const TYPE_OFFSET: usize = L3 + Address::HEADER;
 const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
 
-/// Handles neighbour discovery from a container whose source MAC is verified. `scratch.network` must be the
-/// interface's network. Duplicate address detection and advertisements are dropped, because address conflicts
-/// cannot occur here.
+/// Handles neighbour discovery from a container whose source MAC is verified. `scratch.network.vni` must be
+/// the interface's network. Duplicate address detection and advertisements are dropped, because address
+/// conflicts cannot occur here.
 #[inline(never)]
 pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict {
-    let kind = scratch.headers.icmp_type;
+    let kind = scratch.packet.headers.icmp_type;
     if kind == ROUTER_ADVERTISEMENT || kind == REDIRECT {
         return Verdict::drop(DropReason::RouterClaim);
     }
     if kind != SOLICITATION && kind != ADVERTISEMENT {
         return Verdict::drop(DropReason::UnsupportedProtocol);
     }
-    let Some(target) = target(skb, &scratch.headers) else {
+    let Some(target) = target(skb, &scratch.packet.headers) else {
         return Verdict::drop(DropReason::Malformed);
     };
-    let requester = scratch.headers.source_be;
+    let requester = scratch.packet.headers.source_be;
     let own = if kind == ADVERTISEMENT { target } else { requester };
     if !own.is_none() && !is_link_local(&own) {
         let key = SourceKey {
-            container: scratch.container,
+            container: scratch.sender.container,
             address: own,
         };
         // SAFETY: plain numbers.
@@ -53,14 +53,14 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict 
         };
         // A container may send on an interface other than the one that has the source address. So also try
         // the source address's network.
-        if !is_neighbour(scratch.network, &target) {
-            scratch.network = source.network;
+        if !is_neighbour(scratch.network.vni, &target) {
+            scratch.network.vni = source.network;
         }
     }
     if kind == ADVERTISEMENT
         || requester.is_none()
         || requester == target
-        || !is_neighbour(scratch.network, &target)
+        || !is_neighbour(scratch.network.vni, &target)
     {
         return Verdict::drop(DropReason::NeighbourUnknown);
     }

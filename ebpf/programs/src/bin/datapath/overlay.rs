@@ -20,15 +20,15 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
 use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
-use crate::scratch::{RETURN_MESH, Scratch};
+use crate::scratch::{NetworkScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::{fast_path, flow_routes, flows, mesh, policy, router_containers, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    scratch.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
-    let encrypted = scratch.encrypted != 0;
+    scratch.network.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
+    let encrypted = scratch.network.encrypted != 0;
     let Some((peer, vni)) = sender(skb, encrypted) else {
         return Verdict::drop(DropReason::UnknownPeer);
     };
@@ -45,10 +45,10 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             _ => Verdict::drop(DropReason::UnsupportedProtocol),
         };
     }
-    if read_headers(skb, scratch) == 0 {
+    if read_headers(skb, &mut scratch.packet) == 0 {
         return Verdict::drop(DropReason::Malformed);
     }
-    if let Some(reason) = invalid_reason(&scratch.headers) {
+    if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
     if vni == mesh_vni() || vni == mesh_vni_forwarded() {
@@ -57,7 +57,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
         return from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
     }
-    scratch.network = vni;
+    scratch.network.vni = vni;
     let verdict = from_network(skb, scratch, peer);
     if A::KEY_BIT == 0
         && (verdict == Verdict::drop(DropReason::NoSuchEndpoint)
@@ -117,18 +117,19 @@ fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
 
 #[inline(never)]
 fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -> Verdict {
-    let destination_be = scratch.headers.destination_be;
+    let destination_be = scratch.packet.headers.destination_be;
     // The sender of an ICMP error may be any router. So for an error, use the quoted packet's destination as
     // the source address to verify.
-    let source_be = if scratch.headers.form == FORM_ERROR {
-        scratch.headers.tuple.source_be
+    let source_be = if scratch.packet.headers.form == FORM_ERROR {
+        scratch.packet.headers.tuple.source_be
     } else {
-        scratch.headers.source_be
+        scratch.packet.headers.source_be
     };
-    let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network, destination_be)) }) else {
-        return Verdict::drop(unknown_endpoint_reason(scratch));
+    let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, destination_be)) })
+    else {
+        return Verdict::drop(unknown_endpoint_reason(&scratch.network));
     };
-    if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.encrypted != 0) {
+    if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.network.encrypted != 0) {
         return Verdict::drop(DropReason::WrongWay);
     }
     let ifindex = destination.ifindex;
@@ -136,13 +137,13 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     if ifindex == 0 {
         return Verdict::drop(DropReason::NotLocal);
     }
-    let source = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, source_be)) };
+    let source = unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, source_be)) };
     let Some(source) = source.filter(|source| source.node == peer) else {
         return Verdict::drop(DropReason::PeerSpoofed);
     };
-    scratch.source_vip_be = A::of(&source.vip);
+    scratch.sender.vip_be = A::of(&source.vip);
     let has_policy = (source.flags | destination.flags) & ENDPOINT_POLICY != 0;
-    if !flows::fragment_ports(scratch) {
+    if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     if has_policy {
@@ -151,7 +152,10 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
             return verdict;
         }
     }
-    if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
+    if !scratch.sender.vip_be.is_none()
+        && vip::reverse(&mut scratch.packet, &scratch.network, scratch.sender.vip_be)
+        && translate(skb, scratch) != 0
+    {
         return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
@@ -159,10 +163,10 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
 
 /// The drop reason for a destination that has no endpoint.
 #[inline(always)]
-fn unknown_endpoint_reason<A: Family>(scratch: &Scratch<A>) -> DropReason {
-    match unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) } {
+fn unknown_endpoint_reason<A: Family>(network: &NetworkScratch<A>) -> DropReason {
+    match unsafe { NETWORKS.get(network.vni | A::KEY_BIT) } {
         None => DropReason::UnknownNetwork,
-        Some(network) if (network.flags & NETWORK_ENCRYPTED != 0) != (scratch.encrypted != 0) => {
+        Some(settings) if (settings.flags & NETWORK_ENCRYPTED != 0) != (network.encrypted != 0) => {
             DropReason::WrongWay
         }
         Some(_) => DropReason::NoSuchEndpoint,
@@ -182,8 +186,8 @@ fn from_mesh<A: Family>(
         return Verdict::drop(DropReason::Malformed);
     };
     if header.kind == MESH_REPLY {
-        let source_be = scratch.headers.source_be;
-        let client_be = scratch.headers.destination_be;
+        let source_be = scratch.packet.headers.source_be;
+        let client_be = scratch.packet.headers.destination_be;
         return mesh::send_to_client(skb, source_be, client_be);
     }
     let action = match header.kind {
@@ -196,22 +200,22 @@ fn from_mesh<A: Family>(
     if (first_hop && (hop != 1 || entry != peer)) || hop == 0 || hop > MAX_HOPS {
         return Verdict::drop(DropReason::MeshLoop);
     }
-    scratch.entry = entry;
-    scratch.mesh = State {
+    scratch.mesh.entry = entry;
+    scratch.mesh.state = State {
         target: 0,
         cursor: header.cursor,
         action,
         hop,
         unsettled: header.flags & MESH_UNSETTLED != 0,
     };
-    scratch.return_path = RETURN_MESH;
+    scratch.reply.return_path = ReturnPath::Mesh;
     let ingress = header.flags & MESH_INGRESS != 0;
-    scratch.flags = if ingress { u32::from(FLOW_INGRESS) } else { 0 };
-    scratch.dedicated = u32::from(header.flags & MESH_DEDICATED);
-    let from_host = scratch.headers.tuple.destination_be.is_host_placeholder();
-    scratch.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
-    scratch.network = 0;
-    if !flows::fragment_ports(scratch) {
+    scratch.mesh.flow_flags = if ingress { u32::from(FLOW_INGRESS) } else { 0 };
+    scratch.port.dedicated = u32::from(header.flags & MESH_DEDICATED);
+    let from_host = scratch.packet.headers.tuple.destination_be.is_host_placeholder();
+    scratch.mesh.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
+    scratch.network.vni = 0;
+    if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     if !mesh::find_port(scratch) {

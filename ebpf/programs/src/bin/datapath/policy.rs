@@ -7,12 +7,12 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowValue, HostAliasValue, OWN_DEDICATED,
-    POLICY_CONFINED, POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN,
-    ViolationKey, Workload,
+    CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
+    OWN_DEDICATED, POLICY_CONFINED, POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey,
+    SEEN, ViolationKey, Workload,
 };
 use skep_ebpf_programs::headers::{
-    FORM_ERROR, FORM_LATER_FRAGMENT, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
+    FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
 };
 use skep_ebpf_programs::policy_decision::{Decision, LocalEnds};
 use skep_ebpf_programs::verdict::Verdict;
@@ -22,14 +22,14 @@ use crate::flows;
 use crate::global_functions::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
 use crate::policy_rules;
-use crate::scratch::{Path, Scratch, read_clock};
+use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
 use crate::skb::Skb;
 
 /// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
-/// Checks a packet between two endpoints of `scratch.network`. With `is_translated`, the receiver is the
-/// destination in `scratch.to`. Returns [`Verdict::UNDECIDED`] if the packet may pass.
+/// Checks a packet between two endpoints of `scratch.network.vni`. With `is_translated`, the receiver is the
+/// destination in `scratch.packet.to`. Returns [`Verdict::UNDECIDED`] if the packet may pass.
 #[inline(always)]
 pub fn between<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_translated: bool) -> Verdict {
     set_direct_path(scratch, local, u32::from(is_translated));
@@ -39,7 +39,7 @@ pub fn between<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_transla
 /// Sets the path of a packet that passes no router container. This is a separate function to save stack.
 #[inline(never)]
 fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_translated: u32) {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     // For a packet from another node, use the source that `overlay.rs` has verified. In an ICMP error, that
     // address comes from the quoted packet.
     let source_be = if !local.has_sender() {
@@ -50,7 +50,7 @@ fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_tra
     let destination_be = if is_translated == 0 {
         &headers.destination_be
     } else {
-        &scratch.to.destination_be
+        &scratch.packet.to.destination_be
     };
     let path = &mut scratch.policy.path;
     path.source_be = *source_be;
@@ -67,15 +67,15 @@ global! {
 
 #[inline(always)]
 fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let source_be = scratch.headers.source_be;
-    let destination_be = scratch.headers.destination_be;
+    let source_be = scratch.packet.headers.source_be;
+    let destination_be = scratch.packet.headers.destination_be;
     scratch.policy.path = Path {
         source_be,
         destination_be,
         sender_be: source_be,
         receiver_be: A::default(),
     };
-    if is_restricted_port(scratch) {
+    if is_restricted_port(&scratch.sender, &scratch.network, &scratch.packet.headers) {
         policy_rules::load_workloads(scratch, 0);
         return reject(
             scratch,
@@ -83,13 +83,13 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
             LocalEnds::SENDER,
         );
     }
-    if scratch.policy.flags & POLICY_CONFINED != 0
-        && policy_rules::is_swarm_address(scratch, &destination_be.address())
+    if scratch.sender.policy & POLICY_CONFINED != 0
+        && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
     {
         // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);
     }
-    if scratch.policy.flags & POLICY_EGRESS == 0 {
+    if scratch.sender.policy & POLICY_EGRESS == 0 {
         return Verdict::UNDECIDED;
     }
     scratch.policy.is_reply_only = 0;
@@ -104,26 +104,30 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
 /// container's node must check this. At the entry node, the packet has a node's source address, and nodes are
 /// always allowed.
 #[inline(always)]
-fn is_restricted_port<A: Family>(scratch: &Scratch<A>) -> bool {
-    let scope = scratch.policy.flags & (POLICY_CONFINED | POLICY_PROTECTED);
+fn is_restricted_port<A: Family>(
+    sender: &SenderScratch<A>,
+    network: &NetworkScratch<A>,
+    headers: &Headers<A>,
+) -> bool {
+    let scope = sender.policy & (POLICY_CONFINED | POLICY_PROTECTED);
     if scope == 0 {
         return false;
     }
-    let destination_be = scratch.headers.destination_be;
+    let destination_be = headers.destination_be;
     if destination_be.is_host_placeholder() {
         return true;
     }
     let mut key = PublishedKey {
         address: destination_be.address(),
-        protocol: u16::from(scratch.headers.protocol),
-        port_be: scratch.headers.tuple.destination_port_be,
+        protocol: u16::from(headers.protocol),
+        port_be: headers.tuple.destination_port_be,
     };
     // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
         key.address = Default::default();
     }
     unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|closed_to| closed_to & scope != 0)
-        && policy_rules::is_swarm_address(scratch, &destination_be.address())
+        && policy_rules::is_swarm_address(network, &destination_be.address())
 }
 
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
@@ -132,10 +136,10 @@ pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Verdict 
     let Some(interface) = (unsafe { INTERFACES.get(alias.ifindex) }) else {
         return Verdict::drop(DropReason::UnknownInterface);
     };
-    scratch.network = interface.network;
-    scratch.gateway_be = alias.gateway_be;
+    scratch.network.vni = interface.network;
+    scratch.network.gateway_be = alias.gateway_be;
     scratch.policy.path = Path {
-        source_be: scratch.headers.source_be,
+        source_be: scratch.packet.headers.source_be,
         destination_be: alias.address_be,
         sender_be: 0,
         receiver_be: alias.address_be,
@@ -145,23 +149,28 @@ pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Verdict 
 
 global! {
     /// Checks a packet along `scratch.policy.path`. Returns [`Verdict::UNDECIDED`] if it may pass. Overwrites
-    /// `scratch.key` and `scratch.value`.
+    /// `scratch.packet.key` and `scratch.packet.value`.
     pub fn check(scratch, local: LocalEnds) -> Verdict = check_packet
 }
 
 #[inline(always)]
 fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdict {
-    read_clock(scratch);
+    scratch.packet.read_clock();
     // Read the policy's generation (a change counter) before the rules. If the rules change in between, the
     // flow stores the old generation, and its next packet is evaluated again.
     scratch.policy.generation = POLICY_GENERATION.get(0).copied().unwrap_or(0);
-    let direction = set_key(scratch);
+    let direction = set_key(
+        &mut scratch.packet.key,
+        &scratch.network,
+        &scratch.packet.headers,
+        &scratch.policy.path,
+    );
     scratch.policy.direction = u32::from(direction);
-    let Some(found) = flows::find(scratch, FLOW_POLICY) else {
+    let Some(found) = flows::find(&scratch.packet.key, FLOW_POLICY) else {
         return check_untracked(scratch, local);
     };
     let is_reply = found.value.flags != direction;
-    if is_request(scratch) && (is_reply || is_closed(found.value)) {
+    if is_request(&scratch.packet.headers) && (is_reply || is_closed(found.value)) {
         return check_untracked(scratch, local);
     }
     if found.value.generation() != scratch.policy.generation {
@@ -178,12 +187,12 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
             .set_decision(scratch.policy.generation, scratch.policy.pattern);
     }
     if is_reply {
-        flows::touch_reverse(scratch, found);
+        flows::touch_reverse(&scratch.packet, found);
     } else {
         if found.value.pattern() != 0 {
-            infer_reply_state(scratch, found.value);
+            infer_reply_state(&scratch.packet.headers, found.value);
         }
-        flows::touch_forward(scratch, found);
+        flows::touch_forward(&scratch.packet, found);
     }
     Verdict::UNDECIDED
 }
@@ -192,8 +201,8 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
 /// and the data plane does not see its segments. Without this function, a connection that a DNS rule allowed
 /// would never count as established, and would break when the resolved address expires.
 #[inline(always)]
-fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
-    let flags = scratch.headers.tcp_flags;
+fn infer_reply_state<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) {
+    let flags = headers.tcp_flags;
     if flags & (TCP_SYN | TCP_ACK) == TCP_ACK && flow.forward & SEEN == 0 {
         flow.forward |= SEEN;
         flow.reverse |= SEEN;
@@ -206,9 +215,13 @@ fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
 /// Sets a key that is the same for both directions. Returns [`FLOW_REVERSED`] if the packet's source is the
 /// key's `server`, and 0 otherwise.
 #[inline(always)]
-fn set_key<A: Family>(scratch: &mut Scratch<A>) -> u8 {
-    let path = &scratch.policy.path;
-    let tuple = &scratch.headers.tuple;
+fn set_key<A: Family>(
+    key: &mut FlowKey,
+    network: &NetworkScratch<A>,
+    headers: &Headers<A>,
+    path: &Path<A>,
+) -> u8 {
+    let tuple = &headers.tuple;
     let source = (&path.source_be, tuple.source_port_be);
     let destination = (&path.destination_be, tuple.destination_port_be);
     // The end with the higher port is usually the client.
@@ -219,9 +232,8 @@ fn set_key<A: Family>(scratch: &mut Scratch<A>) -> u8 {
         (destination, source, FLOW_REVERSED)
     };
     // Write the fields one by one, because the stack has no space for a copy of the key.
-    let key = &mut scratch.key;
-    key.network = scratch.network;
-    key.protocol = scratch.headers.protocol;
+    key.network = network.vni;
+    key.protocol = headers.protocol;
     key.kind = FLOW_POLICY;
     key.pad = 0;
     key.client = client.0.address();
@@ -233,8 +245,7 @@ fn set_key<A: Family>(scratch: &mut Scratch<A>) -> u8 {
 
 /// Whether the packet can never be a reply.
 #[inline(always)]
-fn is_request<A: Family>(scratch: &Scratch<A>) -> bool {
-    let headers = &scratch.headers;
+fn is_request<A: Family>(headers: &Headers<A>) -> bool {
     if headers.protocol == TCP {
         return headers.opens();
     }
@@ -259,17 +270,18 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
         }
         report(scratch, decision, local);
     }
-    if !starts_flow(scratch) {
+    if !starts_flow(&scratch.packet.headers, &scratch.policy.client) {
         return Verdict::UNDECIDED;
     }
-    scratch.value = FlowValue {
+    scratch.packet.value = FlowValue {
         flags: scratch.policy.direction as u8,
         ..FlowValue::default()
     };
     scratch
+        .packet
         .value
         .set_decision(scratch.policy.generation, scratch.policy.pattern);
-    if flows::create(scratch, FLOW_POLICY) {
+    if flows::create(&mut scratch.packet, FLOW_POLICY) {
         Verdict::UNDECIDED
     } else {
         Verdict::drop(DropReason::FlowTableFull)
@@ -279,8 +291,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
 /// Whether to create a flow for an allowed packet, with the packet's sender as the client. A TCP connection
 /// that is already open gets a flow too, if its ports show that the sender is the client.
 #[inline(always)]
-fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
-    let headers = &scratch.headers;
+fn starts_flow<A: Family>(headers: &Headers<A>, client: &Workload) -> bool {
     if headers.form == FORM_ERROR || headers.form == FORM_LATER_FRAGMENT {
         return false;
     }
@@ -295,7 +306,7 @@ fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
         // may have arrived before policy applied to the container. Such a reply must not create a flow,
         // because the rules may forbid the request.
         _ => {
-            !scratch.policy.client.has(Workload::TRACKED_LATE)
+            !client.has(Workload::TRACKED_LATE)
                 || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
         }
     }
@@ -312,7 +323,7 @@ fn is_client_and_server(client_port_be: u16, server_port_be: u16) -> bool {
 /// direction.
 #[inline(always)]
 fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) -> bool {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     let path = &scratch.policy.path;
     let is_egress = decision.violates(DropReason::EgressRule);
     let is_tcp_reply = headers.protocol == TCP && !headers.opens();

@@ -10,7 +10,7 @@ use crate::global_functions::global;
 use crate::maps::{
     EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, WORKLOADS,
 };
-use crate::scratch::Scratch;
+use crate::scratch::{NetworkScratch, Scratch};
 use crate::transmit::endpoint_key;
 
 global! {
@@ -28,8 +28,8 @@ fn copy_workloads<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> u32 {
     } else {
         (&mut policy.server, &mut policy.client)
     };
-    let has_sender = copy_workload(scratch.network, policy.path.sender_be, sender);
-    u32::from(copy_workload(scratch.network, policy.path.receiver_be, receiver) && has_sender)
+    let has_sender = copy_workload(scratch.network.vni, policy.path.sender_be, sender);
+    u32::from(copy_workload(scratch.network.vni, policy.path.receiver_be, receiver) && has_sender)
 }
 
 #[inline(always)]
@@ -59,7 +59,7 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
         return Decision::deny(DropReason::UnknownWorkload);
     }
     let path = &scratch.policy.path;
-    let tuple = &scratch.headers.tuple;
+    let tuple = &scratch.packet.headers.tuple;
     let (address_be, endpoint_be, port_be) = if is_reply == 0 {
         (path.destination_be, path.receiver_be, tuple.destination_port_be)
     } else {
@@ -146,12 +146,12 @@ fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     let service = scratch.policy.client.service;
     scratch.policy.prefix = Key::new(EgressKey::BITS, scratch.policy.destination);
     let network = EGRESS_NETWORKS.get(&scratch.policy.prefix);
-    if network.is_some_and(|ports| ports.contains(scratch.headers.protocol, port as u16)) {
+    if network.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16)) {
         return 1;
     }
     let is_allowed = allows(scratch, service, RuleKey::INTERNET, port);
     let address = &scratch.policy.destination.address;
-    u32::from(is_allowed && is_public(*address) && !is_swarm_address(scratch, address))
+    u32::from(is_allowed && is_public(*address) && !is_swarm_address(&scratch.network, address))
 }
 
 global! {
@@ -173,13 +173,13 @@ fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     else {
         return 0;
     };
-    if resolved.expires_s < scratch.now_s {
+    if resolved.expires_s < scratch.packet.now_s {
         return 0;
     }
     for at in 0..resolved.patterns.len() {
         let pattern = resolved.patterns[at];
         if pattern != 0 && allows(scratch, service, pattern, port) {
-            resolved.expires_s = resolved.expires_s.max(scratch.now_s + RESOLVED_LIFETIME_S);
+            resolved.expires_s = resolved.expires_s.max(scratch.packet.now_s + RESOLVED_LIFETIME_S);
             scratch.policy.pattern = pattern;
             return 1;
         }
@@ -201,13 +201,13 @@ global! {
 #[inline(always)]
 fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     let ports = unsafe { RULES.get(&scratch.policy.rule) };
-    u32::from(ports.is_some_and(|ports| ports.contains(scratch.headers.protocol, port as u16)))
+    u32::from(ports.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16)))
 }
 
 /// Whether the address belongs to a node, is a floating IP, or stands for the container's host.
 #[inline(always)]
-pub fn is_swarm_address<A: Family>(scratch: &Scratch<A>, address: &Address) -> bool {
-    A::of(address) == scratch.gateway_be
+pub fn is_swarm_address<A: Family>(network: &NetworkScratch<A>, address: &Address) -> bool {
+    A::of(address) == network.gateway_be
         || unsafe { NODE_ADDRESSES.get(address) }.is_some()
         || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
         || unsafe { OWN_ADDRESSES.get(address) }.is_some()

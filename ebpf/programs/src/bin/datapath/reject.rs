@@ -5,7 +5,9 @@
 use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::checksum::{fold, sum};
 use skep_ebpf_programs::family::IcmpError;
-use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, TCP, TCP_RST};
+use skep_ebpf_programs::headers::{
+    FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, Headers, TCP, TCP_RST,
+};
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::response::{icmp_error, reset};
 use skep_ebpf_programs::verdict::Verdict;
@@ -13,7 +15,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{mesh_vni, node};
-use crate::scratch::{QUOTED_FRAGMENT, RETURN_MESH, RETURN_PEER, Scratch};
+use crate::scratch::{QUOTED_FRAGMENT, ReplyScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{into_peer, out_of, to_mesh_node};
 use crate::{mesh, transmit_vxlan};
@@ -54,10 +56,16 @@ fn make_and_send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Ve
 /// a separate function to save stack.
 #[inline(never)]
 fn make_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
-    let made = if scratch.headers.protocol == TCP && scratch.headers.form != FORM_ERROR {
-        make_reset(skb, scratch)
+    let made = if scratch.packet.headers.protocol == TCP && scratch.packet.headers.form != FORM_ERROR {
+        make_reset(skb, &scratch.packet.headers)
     } else {
-        make_error(skb, scratch, IcmpError::Port, scratch.headers.destination_be)
+        make_error(
+            skb,
+            &scratch.packet.headers,
+            &mut scratch.reply,
+            IcmpError::Port,
+            scratch.packet.headers.destination_be,
+        )
     };
     u32::from(made.is_ok())
 }
@@ -65,18 +73,28 @@ fn make_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
 /// Builds an ICMP error with the path MTU (RFC 1191). Returns 0 if the packet gets no response.
 #[inline(never)]
 fn make_too_big<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
-    let mtu = scratch.mtu.max(A::MIN_MTU);
-    u32::from(make_error(skb, scratch, IcmpError::TooBig(mtu), scratch.icmp_source_be).is_ok())
+    let mtu = scratch.network.mtu.max(A::MIN_MTU);
+    let source_be = scratch.reply.icmp_source_be;
+    u32::from(
+        make_error(
+            skb,
+            &scratch.packet.headers,
+            &mut scratch.reply,
+            IcmpError::TooBig(mtu),
+            source_be,
+        )
+        .is_ok(),
+    )
 }
 
 /// Answers an echo request on behalf of its destination.
 #[inline(always)]
 pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let l4 = scratch.headers.l4 as usize;
+    let l4 = scratch.packet.headers.l4 as usize;
     let request = u16::from_ne_bytes([A::ECHO_REQUEST, 0]);
     let reply = u16::from_ne_bytes([A::ECHO_REPLY, 0]);
-    let source = &scratch.headers.source_be;
-    let destination = &scratch.headers.destination_be;
+    let source = &scratch.packet.headers.source_be;
+    let destination = &scratch.packet.headers.destination_be;
     let made = skb
         .replace_l4_word(l4 + 2, request, reply, false)
         .and_then(|()| skb.store(l4, &[A::ECHO_REPLY]))
@@ -90,14 +108,13 @@ pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 /// Whether the packet has IP options. Such a packet gets no response: a response has no options, and removing
 /// them would move an offloaded checksum, whose offset cannot change.
 #[inline(always)]
-fn has_options<A: Family>(scratch: &Scratch<A>) -> bool {
-    scratch.headers.l4 as usize != L3 + A::HEADER
+fn has_options<A: Family>(headers: &Headers<A>) -> bool {
+    headers.l4 as usize != L3 + A::HEADER
 }
 
 #[inline(always)]
-fn make_reset<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Result<(), AccessError> {
-    let headers = &scratch.headers;
-    if has_options(scratch) || headers.form == FORM_LATER_FRAGMENT || headers.tcp_flags & TCP_RST != 0 {
+fn make_reset<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> Result<(), AccessError> {
+    if has_options(headers) || headers.form == FORM_LATER_FRAGMENT || headers.tcp_flags & TCP_RST != 0 {
         return Err(AccessError);
     }
     let l4 = L3 + A::HEADER;
@@ -115,39 +132,40 @@ fn make_reset<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Result<(), Acce
 #[inline(always)]
 fn make_error<A: Family>(
     skb: &mut Skb,
-    scratch: &mut Scratch<A>,
+    headers: &Headers<A>,
+    reply: &mut ReplyScratch<A>,
     error: IcmpError,
     source_be: A,
 ) -> Result<(), AccessError> {
-    let headers = &scratch.headers;
     let is_echo = headers.icmp_type == A::ECHO_REQUEST || headers.icmp_type == A::ECHO_REPLY;
     let about_error = headers.form == FORM_ERROR || (headers.protocol == A::ICMP && !is_echo);
     // An IPv6 fragment header counts as an option, which normally prevents a response. A first fragment is
     // exempt, because it has no offloaded checksum whose offset would have to move.
     let is_fragment = A::KEY_BIT != 0 && headers.form == FORM_FIRST_FRAGMENT;
-    if (has_options(scratch) && !is_fragment) || about_error || headers.form == FORM_LATER_FRAGMENT {
+    if (has_options(headers) && !is_fragment) || about_error || headers.form == FORM_LATER_FRAGMENT {
         return Err(AccessError);
     }
     if A::KEY_BIT == 0 {
-        write_error::<A, QUOTED>(skb, scratch, error, source_be)
+        write_error::<A, QUOTED>(skb, headers, reply, error, source_be)
     } else if is_fragment {
-        write_error::<A, QUOTED_FRAGMENT>(skb, scratch, error, source_be)
+        write_error::<A, QUOTED_FRAGMENT>(skb, headers, reply, error, source_be)
     } else {
-        write_error::<A, QUOTED_V6>(skb, scratch, error, source_be)
+        write_error::<A, QUOTED_V6>(skb, headers, reply, error, source_be)
     }
 }
 
 #[inline(always)]
 fn write_error<A: Family, const LENGTH: usize>(
     skb: &mut Skb,
-    scratch: &mut Scratch<A>,
+    headers: &Headers<A>,
+    reply: &mut ReplyScratch<A>,
     error: IcmpError,
     source_be: A,
 ) -> Result<(), AccessError> {
-    let quoted = scratch.quoted.first_chunk_mut::<LENGTH>().ok_or(AccessError)?;
+    let quoted = reply.quoted.first_chunk_mut::<LENGTH>().ok_or(AccessError)?;
     skb.load_into(L3, quoted)?;
     let length = LENGTH as u16;
-    let destination_be = &scratch.headers.source_be;
+    let destination_be = &headers.source_be;
     let icmp = icmp_error(error, source_be, *destination_be, sum(quoted, 0), length);
     let l4 = L3 + A::HEADER;
     skb.resize((l4 + 8 + LENGTH) as u32)?;
@@ -169,20 +187,31 @@ fn send_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Ver
 /// response leaves through the same node as a task's reply would.
 #[inline(always)]
 fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    if scratch.return_path == RETURN_MESH {
-        let dialed_be = scratch.headers.destination_be;
-        let client_be = scratch.headers.source_be;
-        let exit = mesh::exit_node(scratch, scratch.flags, dialed_be, scratch.entry);
+    if scratch.reply.return_path == ReturnPath::Mesh {
+        let dialed_be = scratch.packet.headers.destination_be;
+        let client_be = scratch.packet.headers.source_be;
+        let exit = mesh::exit_node(
+            &scratch.packet,
+            scratch.mesh.flow_flags,
+            dialed_be,
+            scratch.mesh.entry,
+        );
         if exit == node() {
             return mesh::send_to_client(skb, dialed_be, client_be);
         }
-        return to_mesh_node(skb, scratch, mesh_vni(), exit, MeshHeader::reply(node()));
+        return to_mesh_node(
+            skb,
+            &mut scratch.network,
+            mesh_vni(),
+            exit,
+            MeshHeader::reply(node()),
+        );
     }
     if swap_macs(skb).is_err() {
         return Verdict::drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
-    if scratch.return_path == RETURN_PEER {
+    if scratch.reply.return_path == ReturnPath::Peer {
         into_peer(skb, ifindex)
     } else {
         out_of(skb, ifindex)

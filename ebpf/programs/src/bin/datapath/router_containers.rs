@@ -8,6 +8,7 @@ use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, EndpointValue, GATEWAY_MAC,
     POLICY_OVERLAY,
 };
+use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -67,15 +68,15 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) 
         return otherwise;
     };
     let sender_be = A::of(&interface.address);
-    let hop_be = endpoint_of(ethernet.destination, scratch.headers.destination_be);
-    let Some(hop) = next_hop(scratch, interface.network, sender_be, hop_be) else {
+    let hop_be = endpoint_of(ethernet.destination, scratch.packet.headers.destination_be);
+    let Some(hop) = next_hop(&scratch.packet.headers, interface.network, sender_be, hop_be) else {
         return otherwise;
     };
-    if let Some(reason) = invalid_reason(&scratch.headers) {
+    if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
     if hop.flags & ENDPOINT_POLICY != 0 || interface.policy & POLICY_OVERLAY != 0 {
-        scratch.network = interface.network;
+        scratch.network.vni = interface.network;
         let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::from_sender_to(hop.ifindex));
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -84,14 +85,14 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) 
     if hop.ifindex != 0 {
         return to_local(skb, hop_be.mac(0), hop.ifindex);
     }
-    scratch.mtu = interface.network_config.mtu;
-    scratch.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
-    let remote = remote_of(scratch, hop.node);
+    scratch.network.mtu = interface.network_config.mtu;
+    scratch.network.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
+    let remote = remote_of(&mut scratch.network, hop.node);
     if remote == 0 {
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if is_too_big(skb, &scratch.headers, scratch.mtu) {
-        scratch.icmp_source_be = A::of(&interface.network_config.gateway);
+    if is_too_big(skb, &scratch.packet.headers, scratch.network.mtu) {
+        scratch.reply.icmp_source_be = A::of(&interface.network_config.gateway);
         return Verdict::TOO_BIG;
     }
     if set_macs(skb, hop_be.mac(0), sender_be.mac(0)).is_err() {
@@ -105,17 +106,17 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     let Some(ethernet) = parse::ethernet(skb) else {
         return otherwise;
     };
-    let sender_be = endpoint_of(ethernet.source, scratch.headers.source_be);
-    let hop_be = endpoint_of(ethernet.destination, scratch.headers.destination_be);
-    let Some(hop) = next_hop(scratch, scratch.network, sender_be, hop_be) else {
+    let sender_be = endpoint_of(ethernet.source, scratch.packet.headers.source_be);
+    let hop_be = endpoint_of(ethernet.destination, scratch.packet.headers.destination_be);
+    let Some(hop) = next_hop(&scratch.packet.headers, scratch.network.vni, sender_be, hop_be) else {
         return otherwise;
     };
-    let sender = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, sender_be)) };
+    let sender = unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, sender_be)) };
     let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
     let Some(sender) = sender.filter(|sender| sender.node == peer) else {
         return otherwise;
     };
-    if hop.ifindex == 0 || is_encrypted != (scratch.encrypted != 0) {
+    if hop.ifindex == 0 || is_encrypted != (scratch.network.encrypted != 0) {
         return otherwise;
     }
     if (sender.flags | hop.flags) & ENDPOINT_POLICY != 0 {
@@ -135,12 +136,12 @@ fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, lo
     if A::KEY_BIT != 0 {
         return Verdict::drop(DropReason::UnsupportedProtocol);
     }
-    if !flows::fragment_ports(scratch) {
+    if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     scratch.policy.path = Path {
-        source_be: scratch.headers.tuple.source_be,
-        destination_be: scratch.headers.destination_be,
+        source_be: scratch.packet.headers.tuple.source_be,
+        destination_be: scratch.packet.headers.destination_be,
         sender_be,
         receiver_be: hop_be,
     };
@@ -151,12 +152,11 @@ fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, lo
 /// and that the next hop owns its destination address.
 #[inline(always)]
 fn next_hop<A: Family>(
-    scratch: &Scratch<A>,
+    headers: &Headers<A>,
     network: u32,
     sender_be: A,
     hop_be: A,
 ) -> Option<&'static EndpointValue> {
-    let headers = &scratch.headers;
     // Check the source in the IP header and the source of the flow. They can differ in an ICMP error.
     let is_allowed = owns(network, sender_be, headers.source_be)
         && owns(network, sender_be, headers.tuple.source_be)

@@ -1,5 +1,9 @@
 //! Scratch data about the current packet. The data is kept in a map, because it does not fit on an eBPF
 //! program's stack.
+//!
+//! A function takes only the parts that it needs. The whole [`Scratch`] goes to the main steps of a program,
+//! and to each function that calls a global function (`global_functions.rs`). A global function may write any
+//! part, so no reference to a part may be alive during its call.
 
 use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
@@ -14,81 +18,146 @@ use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::flow_search::Budget;
 use skep_ebpf_programs::packet::L3;
 
-/// The values of `Scratch::return_path`, which says how a response gets back to the packet's sender.
-pub const RETURN_PEER: u32 = 1;
-pub const RETURN_PLAIN: u32 = 2;
-pub const RETURN_MESH: u32 = 3;
-
-/// The value of `Scratch::port` if no client port is available.
+/// The value of [`Selection::checked_port`] if no client port is available.
 pub const NO_PORT: u32 = u32::MAX;
 
 /// The max number of bytes that an ICMP error quotes: an IPv6 header, a fragment header and 8 bytes of the
 /// transport header.
 pub const QUOTED_FRAGMENT: usize = 56;
 
+/// All scratch data. `packet` comes first, so that passing it to a function costs no instruction. The parts
+/// with addresses are aligned to 8 bytes, so that an address is copied in two words instead of four.
 #[repr(C)]
 pub struct Scratch<A> {
+    pub packet: PacketScratch<A>,
+    pub network: NetworkScratch<A>,
+    pub sender: SenderScratch<A>,
+    pub reply: ReplyScratch<A>,
+    pub port: PortScratch,
+    pub mesh: MeshScratch,
+    pub selection: Selection,
+    pub policy: PolicyScratch<A>,
+    /// The packet sampler's state (`flow_monitor.rs`). It is kept here because a separate map would cost a
+    /// helper call on older kernels.
+    pub sampler: Sampler,
+}
+
+/// The packet's headers, and its entries in the tables of `flows.rs`.
+#[repr(C, align(8))]
+pub struct PacketScratch<A> {
     pub headers: Headers<A>,
     /// The packet's addresses and ports after translation.
     pub to: Tuple<A>,
     pub key: FlowKey,
     pub value: FlowValue,
     pub fragment: FragmentKey,
-    pub published: PublishedValue,
-    pub row: Row,
-    /// Results of the loops in `backend_row.rs` and `flow_lookup.rs`.
-    pub ranking: Ranking,
-    pub eviction: u32,
-    pub found: u32,
-    /// The flow announcement that is being stored. During a route lookup, it holds the key of the packet's
-    /// flow instead.
-    pub route: Announcement,
-    pub network: u32,
+    /// The current time in seconds. It is valid only after [`Self::read_clock`].
+    pub now_s: u32,
+}
+
+impl<A> PacketScratch<A> {
+    /// Sets `now_s`. Only code that handles flows calls this, so other packets avoid the cost.
+    #[inline(always)]
+    pub fn read_clock(&mut self) {
+        // SAFETY: helper without arguments; a coarse clock is enough for seconds.
+        self.now_s = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000_000) as u32;
+    }
+}
+
+/// The packet's network.
+#[repr(C, align(8))]
+pub struct NetworkScratch<A> {
+    pub vni: u32,
     /// Nonzero if the network is encrypted or, for a packet from another node, if it came through the
     /// encrypted tunnel.
     pub encrypted: u32,
+    /// The network's MTU, or the path MTU to the packet's next node if that is lower.
     pub mtu: u32,
     /// For a container's packet: the network's `NETWORK_` bits, its gateway, and whether the destination is
     /// in its subnet.
-    pub network_flags: u32,
+    pub flags: u32,
     pub gateway_be: A,
     pub inside: u32,
-    pub container: u32,
-    /// The current time in seconds. It is valid only after [`read_clock`].
-    pub now_s: u32,
-    /// How a response gets back to the sender: one of the `RETURN_` values.
-    pub return_path: u32,
-    /// The source address of a "packet too big" error.
-    pub icmp_source_be: A,
+}
+
+/// The container that sent the packet. For a packet from another node, only `vip_be` is set.
+#[repr(C, align(8))]
+pub struct SenderScratch<A> {
     /// The VIP of the sender's service.
-    pub source_vip_be: A,
-    /// The sending container's address in the ingress network, if it has one.
+    pub vip_be: A,
+    /// The container's address in the ingress network, if it has one.
     pub ingress_be: A,
     pub ingress_network: u32,
-    /// For a mesh packet: the entry node and the `ORIGIN_` value.
-    pub entry: u32,
-    pub origin: u32,
-    /// The `FLOW_` flags to store if the packet opens a new flow.
-    pub flags: u32,
+    pub container: u32,
+    /// The `POLICY_` bits of the packet's source address.
+    pub policy: u32,
+}
+
+/// How a response gets back to the packet's sender.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum ReturnPath {
+    /// The value in a new map, and after the packet was sampled.
+    Unknown = 0,
+    /// Into the peer of the receiving veth.
+    Peer,
+    /// Out of the receiving interface.
+    Plain,
+    /// Through the routing mesh.
+    Mesh,
+}
+
+/// What `reject.rs` needs to respond to the packet.
+#[repr(C, align(8))]
+pub struct ReplyScratch<A> {
+    /// The part of a refused packet that the ICMP error quotes.
+    pub quoted: [u8; QUOTED_FRAGMENT],
+    /// The source address of a "packet too big" error.
+    pub icmp_source_be: A,
+    pub return_path: ReturnPath,
+}
+
+/// The packet's published port, and its ranked tasks (`backend_row.rs`).
+#[repr(C)]
+pub struct PortScratch {
     /// Nonzero if the client dialed a dedicated floating IP.
     pub dedicated: u32,
     /// Lower half of the flow's hash.
     pub hash: u32,
-    pub mesh: State,
+    pub published: PublishedValue,
+    pub row: Row,
+    /// Results of the loops in `backend_row.rs`.
+    pub ranking: Ranking,
+    pub eviction: u32,
+}
+
+/// The packet's way through the routing mesh.
+#[repr(C)]
+pub struct MeshScratch {
+    /// The flow announcement that is being stored. During a route lookup, it holds the key of the packet's
+    /// flow instead.
+    pub route: Announcement,
+    pub state: State,
+    /// The entry node and the `ORIGIN_` value.
+    pub entry: u32,
+    pub origin: u32,
+    /// The `FLOW_` flags to store if the packet opens a new flow.
+    pub flow_flags: u32,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
+}
+
+/// The local task that `flow_lookup.rs` has selected for the packet.
+#[repr(C)]
+pub struct Selection {
     /// The client port that the flow has at the task that was last checked, in network order. If that task
     /// does not have the flow, this is a client port that a new flow can use there, or [`NO_PORT`].
-    pub port: u32,
-    /// The index of the selected task, and the value of `port` for that task.
+    pub checked_port: u32,
+    /// The index of the selected task, and the value of `checked_port` for that task.
     pub task: u32,
     pub task_port: u32,
-    /// The part of a refused packet that the ICMP error quotes.
-    pub quoted: [u8; QUOTED_FRAGMENT],
-    /// The packet sampler's state (`flow_monitor.rs`). It is kept here because a separate map would cost a
-    /// helper call on older kernels.
-    pub sampler: Sampler,
-    pub policy: PolicyScratch<A>,
+    /// The result of the loop over all local tasks.
+    pub found: u32,
 }
 
 /// The ends of a packet, for network policy. Virtual IPs are already replaced by the task's address.
@@ -114,10 +183,8 @@ pub struct PolicyScratch<A> {
     pub destination: EgressKey,
     pub prefix: Key<EgressKey>,
     pub path: Path<A>,
-    /// The `POLICY_` bits of the sending container's address.
-    pub flags: u32,
     pub generation: u32,
-    /// The packet's direction relative to `Scratch::key`: 0 or `FLOW_REVERSED`.
+    /// The packet's direction relative to [`PacketScratch::key`]: 0 or `FLOW_REVERSED`.
     pub direction: u32,
     /// 1 if the packet must get `REPLY_ONLY_MARK`.
     pub is_reply_only: u32,
@@ -134,11 +201,4 @@ pub const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
 pub struct EncapBuffer {
     pub fib: FibLookup,
     pub head: [u8; L3 + ENCAP_LEN],
-}
-
-/// Sets `now_s`. Only code that handles flows calls this, so other packets avoid the cost.
-#[inline(always)]
-pub fn read_clock<A>(scratch: &mut Scratch<A>) {
-    // SAFETY: helper without arguments; a coarse clock is enough for seconds.
-    scratch.now_s = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000_000) as u32;
 }

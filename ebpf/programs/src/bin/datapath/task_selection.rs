@@ -27,14 +27,14 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn now_s(&self) -> u32 {
-        self.now_s
+        self.packet.now_s
     }
 
     #[inline(always)]
     fn packet(&self) -> Packet {
-        if !self.headers.opens() {
+        if !self.packet.headers.opens() {
             Packet::Other
-        } else if self.headers.protocol == TCP {
+        } else if self.packet.headers.protocol == TCP {
             Packet::Syn
         } else {
             Packet::Datagram
@@ -43,32 +43,32 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn is_entry(&self) -> bool {
-        self.entry == node()
+        self.mesh.entry == node()
     }
 
     #[inline(always)]
     fn state(&mut self) -> &mut State {
-        &mut self.mesh
+        &mut self.mesh.state
     }
 
     #[inline(always)]
     fn health(&self, node: u32) -> Health {
-        Health::of(mark(node), self.now_s)
+        Health::of(mark(node), self.packet.now_s)
     }
 
     #[inline(always)]
     fn version(&self) -> u32 {
-        self.published.version
+        self.port.published.version
     }
 
     #[inline(always)]
     fn row(&self) -> &Row {
-        &self.row
+        &self.port.row
     }
 
     #[inline(always)]
     fn task(&self, index: u32) -> Option<Candidate> {
-        backend_row::task(self, index).map(Candidate::from)
+        backend_row::task(&self.port.published, index).map(Candidate::from)
     }
 
     #[inline(always)]
@@ -83,18 +83,19 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn can_open(&self) -> bool {
-        self.task_port != NO_PORT
+        self.selection.task_port != NO_PORT
     }
 
     #[inline(always)]
     fn route(&mut self) -> Option<RouteValue> {
         // Ignore a route to a node that has left the swarm.
-        flow_routes::find(self).filter(|route| route.node == node() || self.is_member(route.node))
+        flow_routes::find(&mut self.mesh.route.key, &self.packet.headers, &self.port)
+            .filter(|route| route.node == node() || self.is_member(route.node))
     }
 
     #[inline(always)]
     fn remove_route(&mut self) {
-        flow_routes::remove(self);
+        flow_routes::remove(&self.mesh.route.key);
     }
 
     #[inline(always)]
@@ -111,7 +112,7 @@ impl<A: Family> Node for Scratch<A> {
 impl<A: Family> History for Scratch<A> {
     #[inline(always)]
     fn has_affinity_changed(&self) -> bool {
-        self.published.flags & published::AFFINITY_CHANGED != 0
+        self.port.published.flags & published::AFFINITY_CHANGED != 0
     }
 
     #[inline(always)]
@@ -121,7 +122,11 @@ impl<A: Family> History for Scratch<A> {
 
     #[inline(always)]
     fn rank(&mut self, version: u32, other: bool) -> bool {
-        if !self.budget.spend(self.published.records(), self.now_s) {
+        if !self
+            .mesh
+            .budget
+            .spend(self.port.published.records(), self.packet.now_s)
+        {
             return false;
         }
         backend_row::rank(self, version, u32::from(other));
@@ -130,7 +135,7 @@ impl<A: Family> History for Scratch<A> {
 
     #[inline(always)]
     fn ranked_node(&self, column: usize) -> u32 {
-        self.ranking.node(column)
+        self.port.ranking.node(column)
     }
 
     #[inline(always)]
@@ -145,7 +150,7 @@ global! {
 
 #[inline(always)]
 fn visit_this_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
-    scratch.task_port = NO_PORT;
+    scratch.selection.task_port = NO_PORT;
     mesh::visit(scratch);
     0
 }
@@ -159,14 +164,14 @@ fn step_to_next_node<A: Family>(scratch: &mut Scratch<A>) -> u32 {
     let shared = &mut *scratch;
     repeat(MAX_STEPS, move |_| {
         flow_search::step(shared);
-        if shared.mesh.action == Action::Miss {
+        if shared.mesh.state.action == Action::Miss {
             Continue(())
         } else {
             Break(())
         }
     });
-    if scratch.mesh.action == Action::Miss {
-        scratch.mesh.action = Action::Throttle;
+    if scratch.mesh.state.action == Action::Miss {
+        scratch.mesh.state.action = Action::Throttle;
     }
     0
 }

@@ -35,13 +35,13 @@ fn run<A: Family>(context: &TcContext) -> i32 {
 
 #[inline(always)]
 fn log_packet<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     if headers.l4 == 0 {
         info!(
             context,
             "interface {}: headers not read, network {}",
             skb.ifindex(),
-            scratch.network
+            scratch.network.vni
         );
         return;
     }
@@ -56,20 +56,20 @@ fn log_packet<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
         headers.protocol,
         headers.tcp_flags,
         headers.length,
-        scratch.network
+        scratch.network.vni
     );
 }
 
 #[inline(always)]
 fn log_verdict<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
-    if !scratch.to.destination_be.is_none() {
+    if !scratch.packet.to.destination_be.is_none() {
         info!(
             context,
             "  becomes {:i} {} to {:i} {}",
-            scratch.to.source_be.address().to_bytes(),
-            u16::from_be(scratch.to.source_port_be),
-            scratch.to.destination_be.address().to_bytes(),
-            u16::from_be(scratch.to.destination_port_be)
+            scratch.packet.to.source_be.address().to_bytes(),
+            u16::from_be(scratch.packet.to.source_port_be),
+            scratch.packet.to.destination_be.address().to_bytes(),
+            u16::from_be(scratch.packet.to.destination_port_be)
         );
     }
     match skb.outcome() {

@@ -12,7 +12,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{INTERFACES, NODES};
-use crate::scratch::Scratch;
+use crate::scratch::NetworkScratch;
 use crate::skb::Skb;
 
 /// Marks a node that has an IPv6 underlay address. Outer addresses are passed as 32 bits, so such a node is
@@ -67,18 +67,18 @@ pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Verdict {
     Verdict::REDIRECTED
 }
 
-/// Returns a node's outer address for packets of `scratch.network`, in host order, or 0 if the node is
-/// unknown. Lowers `scratch.mtu` to the path MTU.
+/// Returns a node's outer address for packets of `network`, in host order, or 0 if the node is
+/// unknown. Lowers `network.mtu` to the path MTU.
 #[inline(always)]
-pub fn remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
+pub fn remote_of<A: Family>(network: &mut NetworkScratch<A>, node: u32) -> u32 {
     // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     let Some(peer) = (unsafe { NODES.get(node) }) else {
         return 0;
     };
-    if scratch.encrypted == 0 {
-        return plaintext_remote(scratch, node, peer);
+    if network.encrypted == 0 {
+        return plaintext_remote(network, node, peer);
     }
-    clamp_mtu(scratch, peer.encrypted_mtu);
+    clamp_mtu(network, peer.encrypted_mtu);
     if peer.tunnel_be == 0 {
         UNREACHABLE_NODE
     } else {
@@ -88,27 +88,27 @@ pub fn remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
 
 /// Like [`remote_of`], for routing mesh packets.
 #[inline(always)]
-pub fn mesh_remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
+pub fn mesh_remote_of<A: Family>(network: &mut NetworkScratch<A>, node: u32) -> u32 {
     let Some(peer) = (unsafe { NODES.get(node) }) else {
         return 0;
     };
     if peer.mesh_be == 0 {
-        return plaintext_remote(scratch, node, peer);
+        return plaintext_remote(network, node, peer);
     }
-    clamp_mtu(scratch, peer.encrypted_mtu);
+    clamp_mtu(network, peer.encrypted_mtu);
     u32::from_be(peer.mesh_be)
 }
 
 #[inline(always)]
-fn plaintext_remote<A: Family>(scratch: &mut Scratch<A>, node: u32, peer: &NodeValue) -> u32 {
-    clamp_mtu(scratch, peer.mtu);
+fn plaintext_remote<A: Family>(network: &mut NetworkScratch<A>, node: u32, peer: &NodeValue) -> u32 {
+    clamp_mtu(network, peer.mtu);
     peer.underlay.to_v4().map_or(IPV6_NODE | node, u32::from_be)
 }
 
 #[inline(always)]
-fn clamp_mtu<A: Family>(scratch: &mut Scratch<A>, mtu: u32) {
-    if mtu != 0 && mtu < scratch.mtu {
-        scratch.mtu = mtu;
+fn clamp_mtu<A: Family>(network: &mut NetworkScratch<A>, mtu: u32) {
+    if mtu != 0 && mtu < network.mtu {
+        network.mtu = mtu;
     }
 }
 
@@ -122,12 +122,12 @@ pub fn is_mesh_encrypted(node: u32) -> bool {
 #[inline(always)]
 pub fn to_mesh_node<A: Family>(
     skb: &mut Skb,
-    scratch: &mut Scratch<A>,
+    network: &mut NetworkScratch<A>,
     vni: u32,
     node: u32,
     header: MeshHeader,
 ) -> Verdict {
-    let remote = mesh_remote_of(scratch, node);
+    let remote = mesh_remote_of(network, node);
     if remote == 0 {
         return Verdict::drop(DropReason::DeadNode);
     }
@@ -140,12 +140,17 @@ pub fn to_mesh_node<A: Family>(
 
 /// Sends the packet to an endpoint on the node with the outer address `remote`.
 #[inline(always)]
-pub fn through_tunnel<A: Family>(skb: &mut Skb, scratch: &Scratch<A>, address_be: A, remote: u32) -> Verdict {
+pub fn through_tunnel<A: Family>(
+    skb: &mut Skb,
+    network: &NetworkScratch<A>,
+    address_be: A,
+    remote: u32,
+) -> Verdict {
     // The receiving node sets the container's real MAC address.
     if set_macs(skb, address_be.mac(0), GATEWAY_MAC).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
-    to_remote_node(skb, scratch.network, remote)
+    to_remote_node(skb, network.vni, remote)
 }
 
 /// Looks up the egress interface. Returns 0 if there is no route, or if the destination is local.

@@ -7,7 +7,7 @@ use skep_ebpf_common::{
     ADDRESS_LIFETIME_NS, DropReason, FLOW_INGRESS, FOREIGN_LENGTH, FOREIGN_MAGIC, ORIGIN_UPLINK,
     OWN_DEDICATED, OWN_INGRESS, published,
 };
-use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, UDP};
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::parse;
@@ -16,7 +16,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::headers::read_headers;
 use crate::maps::{FOREIGN, OWN_ADDRESSES, node, probe_port_be};
-use crate::scratch::{RETURN_PLAIN, Scratch};
+use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
@@ -41,61 +41,65 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         ETHERTYPE_ARP => return arp::from_uplink(skb),
         _ => return Verdict::PASS,
     }
-    if read_headers(skb, scratch) == 0 {
+    if read_headers(skb, &mut scratch.packet) == 0 {
         return Verdict::PASS;
     }
-    if A::KEY_BIT != 0 && scratch.headers.protocol == A::ICMP {
+    if A::KEY_BIT != 0 && scratch.packet.headers.protocol == A::ICMP {
         let verdict = neighbour::from_uplink(skb);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
     }
-    let form = scratch.headers.form;
+    let form = scratch.packet.headers.form;
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.headers.destination_be.address()) }) else {
-        if leads_to_container(skb, &scratch.headers) {
+    let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.packet.headers.destination_be.address()) }) else {
+        if leads_to_container(skb, &scratch.packet.headers) {
             return Verdict::drop(DropReason::OtherNetwork);
         }
         return Verdict::PASS;
     };
     let ingress = own.flags & OWN_INGRESS;
-    if ingress == 0 && is_probe(scratch) && capture_foreign(skb) == Verdict::PASS {
+    if ingress == 0 && is_probe(&scratch.packet.headers) && capture_foreign(skb) == Verdict::PASS {
         return Verdict::PASS;
     }
     // Drop invalid packets, as the node's stack would.
-    if let Some(reason) = invalid_reason(&scratch.headers) {
+    if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    if ingress == 0 && liveness_echo::is_candidate(scratch) {
-        return liveness_echo::reflect(skb, scratch);
+    if ingress == 0 && liveness_echo::is_candidate(&scratch.packet.headers) {
+        return liveness_echo::reflect(skb, &scratch.packet.headers);
     }
-    scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
-    scratch.dedicated = own.flags & OWN_DEDICATED;
-    scratch.return_path = RETURN_PLAIN;
+    scratch.mesh.flow_flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
+    scratch.port.dedicated = own.flags & OWN_DEDICATED;
+    scratch.reply.return_path = ReturnPath::Plain;
     // The ports of a later fragment must be looked up in `FRAGMENTS`. For packets from outside, that map's
     // key has the network 0. The real network cannot be used, because it follows from the destination port,
     // which only the first fragment has.
-    scratch.network = 0;
-    let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
+    scratch.network.vni = 0;
+    let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(&mut scratch.packet, &scratch.network);
     let is_published = known && mesh::find_port(scratch);
-    if is_published && scratch.published.flags & published::DENY_LIST != 0 {
-        let verdict = deny_list::check(scratch);
+    if is_published && scratch.port.published.flags & published::DENY_LIST != 0 {
+        let verdict = deny_list::check(&scratch.packet.headers);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
     }
-    if is_published && scratch.published.allowed != 0 {
-        let verdict = allow_list::check(scratch, skb.ifindex());
+    if is_published && scratch.port.published.allowed != 0 {
+        let verdict = allow_list::check(
+            &scratch.packet.headers,
+            scratch.port.published.allowed,
+            skb.ifindex(),
+        );
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
     }
     if !is_published
-        || scratch.published.flags & published::HOST != 0
-        || (ingress == 0 && migration_passthrough::is_passed(scratch))
+        || scratch.port.published.flags & published::HOST != 0
+        || (ingress == 0 && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
     {
         if form == FORM_FIRST_FRAGMENT {
-            flows::remove_fragment_entry(scratch);
+            flows::remove_fragment_entry(&mut scratch.packet);
         }
         return if ingress == 0 {
             Verdict::PASS
@@ -104,19 +108,19 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         };
     }
     if form == FORM_FIRST_FRAGMENT {
-        let network = scratch.network;
-        scratch.network = 0;
+        let network = scratch.network.vni;
+        scratch.network.vni = 0;
         // Save the ports for the later fragments. If that fails, those fragments go to the stack, which drops
         // them.
-        flows::fragment_ports(scratch);
-        scratch.network = network;
+        flows::fragment_ports(&mut scratch.packet, &scratch.network);
+        scratch.network.vni = network;
     }
-    if scratch.headers.opens() && is_own(scratch.headers.source_be) {
+    if scratch.packet.headers.opens() && is_own(scratch.packet.headers.source_be) {
         return Verdict::drop(DropReason::Martian);
     }
-    scratch.entry = node();
-    scratch.origin = u32::from(ORIGIN_UPLINK);
-    if scratch.published.tasks == 0 {
+    scratch.mesh.entry = node();
+    scratch.mesh.origin = u32::from(ORIGIN_UPLINK);
+    if scratch.port.published.tasks == 0 {
         return Verdict::refuse(DropReason::NoBackend);
     }
     mesh::forward(skb, scratch)
@@ -125,8 +129,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 /// Whether the packet has the port and size of a test datagram that checks whether nodes can send with each
 /// other's source addresses (see `FOREIGN_MAGIC`).
 #[inline(always)]
-fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
-    let headers = &scratch.headers;
+fn is_probe<A: Family>(headers: &Headers<A>) -> bool {
     headers.protocol == UDP
         && headers.form == FORM_UNFRAGMENTED
         && headers.tuple.destination_port_be == probe_port_be()
@@ -159,7 +162,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
 /// and refuse them, because their own stack would forward the packets.
 #[inline(never)]
 fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let headers = &scratch.headers;
+    let headers = &scratch.packet.headers;
     if headers.protocol == A::ICMP
         && headers.form == FORM_UNFRAGMENTED
         && headers.icmp_type == A::ECHO_REQUEST

@@ -5,10 +5,10 @@
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE,
-    MARK_SILENT, POLICY_OVERLAY, RST,
+    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, FlowKey,
+    MARK_GONE, MARK_SILENT, POLICY_OVERLAY, RST,
 };
-use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, TCP, Tuple, UDP};
+use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -16,7 +16,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
-use crate::scratch::{Scratch, read_clock};
+use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{flows, policy, reject};
@@ -35,14 +35,15 @@ pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32
 }
 
 global! {
-    /// Sets `scratch.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is dropped.
+    /// Sets `scratch.packet.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is
+    /// dropped.
     fn select_task(skb, scratch, backends: u32) -> Verdict = find_or_create_flow
 }
 
 #[inline(always)]
 fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
-    read_clock(scratch);
-    let headers = &scratch.headers;
+    scratch.packet.read_clock();
+    let headers = &scratch.packet.headers;
     if headers.protocol == A::ICMP
         && headers.form == FORM_UNFRAGMENTED
         && headers.icmp_type == A::ECHO_REQUEST
@@ -52,45 +53,53 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
     if headers.protocol != TCP && headers.protocol != UDP {
         return Verdict::drop(DropReason::UnsupportedProtocol);
     }
-    if scratch.source_vip_be == headers.destination_be && hairpin_reply(scratch) {
+    if scratch.sender.vip_be == headers.destination_be && hairpin_reply(&mut scratch.packet, &scratch.network)
+    {
         return Verdict::UNDECIDED;
     }
-    let tuple = scratch.headers.tuple;
+    let tuple = scratch.packet.headers.tuple;
     flows::set_vip_key(
-        scratch,
+        &mut scratch.packet,
+        &scratch.network,
         tuple.source_be,
         tuple.source_port_be,
         tuple.destination_be,
         tuple.destination_port_be,
     );
-    let opens = scratch.headers.opens();
-    match flows::find(scratch, FLOW_VIP) {
+    let opens = scratch.packet.headers.opens();
+    match flows::find(&scratch.packet.key, FLOW_VIP) {
         // Treat the flow as unknown if it has no task. The function `reverse` clears the task to disable a
         // flow.
         Some(found)
             if !found.value.task.is_none()
-                && !(opens && (is_closed(found.value) || !is_serving(scratch, A::of(&found.value.task)))) =>
+                && !(opens
+                    && (is_closed(found.value)
+                        || !is_serving(
+                            &scratch.network,
+                            &scratch.packet.headers,
+                            A::of(&found.value.task),
+                        ))) =>
         {
             let task_be = A::of(&found.value.task);
-            flows::touch_forward(scratch, found);
-            set_forward(scratch, task_be);
+            flows::touch_forward(&scratch.packet, found);
+            set_forward(&mut scratch.packet.to, &scratch.packet.headers, task_be);
         }
         _ if !opens => return Verdict::refuse(DropReason::UnknownFlow),
-        _ => match pick(scratch, backends) {
+        _ => match pick(&mut scratch.packet, &scratch.network, backends) {
             task_be if task_be.is_none() => return Verdict::refuse(DropReason::NoBackend),
             task_be => {
-                scratch.value.dialed = tuple.destination_be.address();
-                scratch.value.dialed_port_be = tuple.destination_port_be;
-                scratch.value.task = task_be.address();
-                scratch.value.task_port_be = tuple.destination_port_be;
-                scratch.value.origin = 0;
-                scratch.value.flags = 0;
-                scratch.value.return_node = 0;
-                scratch.value.client_port_be = 0;
-                if !flows::create(scratch, FLOW_VIP) {
+                scratch.packet.value.dialed = tuple.destination_be.address();
+                scratch.packet.value.dialed_port_be = tuple.destination_port_be;
+                scratch.packet.value.task = task_be.address();
+                scratch.packet.value.task_port_be = tuple.destination_port_be;
+                scratch.packet.value.origin = 0;
+                scratch.packet.value.flags = 0;
+                scratch.packet.value.return_node = 0;
+                scratch.packet.value.client_port_be = 0;
+                if !flows::create(&mut scratch.packet, FLOW_VIP) {
                     return Verdict::refuse(DropReason::FlowTableFull);
                 }
-                set_forward(scratch, task_be);
+                set_forward(&mut scratch.packet.to, &scratch.packet.headers, task_be);
             }
         },
     }
@@ -99,9 +108,9 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
 
 /// Sets the task as the destination. If a task calls itself through its VIP, the VIP becomes the source.
 #[inline(always)]
-fn set_forward<A: Family>(scratch: &mut Scratch<A>, task_be: A) {
-    let from = scratch.headers.tuple;
-    scratch.to = Tuple {
+fn set_forward<A: Family>(to: &mut Tuple<A>, headers: &Headers<A>, task_be: A) {
+    let from = headers.tuple;
+    *to = Tuple {
         source_be: if task_be == from.source_be {
             from.destination_be
         } else {
@@ -114,23 +123,24 @@ fn set_forward<A: Family>(scratch: &mut Scratch<A>, task_be: A) {
 
 /// Translates the reply of a task that called itself through its VIP. Returns `false` for other packets.
 #[inline(always)]
-fn hairpin_reply<A: Family>(scratch: &mut Scratch<A>) -> bool {
-    let from = scratch.headers.tuple;
+fn hairpin_reply<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>) -> bool {
+    let from = packet.headers.tuple;
     flows::set_vip_key(
-        scratch,
+        packet,
+        network,
         from.source_be,
         from.destination_port_be,
         from.destination_be,
         from.source_port_be,
     );
-    let Some(found) = flows::find(scratch, FLOW_VIP) else {
+    let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
     if A::of(&found.value.task) != from.source_be {
         return false;
     }
-    flows::touch_reverse(scratch, found);
-    scratch.to = Tuple {
+    flows::touch_reverse(packet, found);
+    packet.to = Tuple {
         source_be: from.destination_be,
         destination_be: from.source_be,
         ..from
@@ -138,35 +148,34 @@ fn hairpin_reply<A: Family>(scratch: &mut Scratch<A>) -> bool {
     true
 }
 
-/// Sets `scratch.to` if the packet is a reply in a local client's VIP flow. `scratch.source_vip_be` must be
-/// the sender's VIP.
+/// Sets `packet.to` if the packet is a reply in a local client's VIP flow. `vip_be` is the sender's VIP.
 #[inline(always)]
-pub fn reverse<A: Family>(scratch: &mut Scratch<A>) -> bool {
-    let from = scratch.headers.tuple;
-    let vip_be = scratch.source_vip_be;
+pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, vip_be: A) -> bool {
+    let from = packet.headers.tuple;
     flows::set_vip_key(
-        scratch,
+        packet,
+        network,
         from.destination_be,
         from.destination_port_be,
         vip_be,
         from.source_port_be,
     );
-    let Some(found) = flows::find(scratch, FLOW_VIP) else {
+    let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
     if A::of(&found.value.task) != from.source_be {
         return false;
     }
-    read_clock(scratch);
+    packet.read_clock();
     // A SYN-ACK on a closed flow means that the client has reused its port to call the task directly, without
     // the VIP. Disable the flow by clearing its task. Removing the flow would not work during an upgrade,
     // because the next lookup would copy it back from the previous layout's tables.
-    if scratch.headers.accepts() && is_closed(found.value) {
+    if packet.headers.accepts() && is_closed(found.value) {
         found.value.task = Address::default();
         return false;
     }
-    flows::touch_reverse(scratch, found);
-    scratch.to = Tuple {
+    flows::touch_reverse(packet, found);
+    packet.to = Tuple {
         source_be: vip_be,
         ..from
     };
@@ -174,19 +183,19 @@ pub fn reverse<A: Family>(scratch: &mut Scratch<A>) -> bool {
 }
 
 #[inline(always)]
-fn endpoint<A: Family>(scratch: &Scratch<A>, address_be: A) -> Option<&'static EndpointValue> {
+fn endpoint<A: Family>(network: &NetworkScratch<A>, address_be: A) -> Option<&'static EndpointValue> {
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    unsafe { ENDPOINTS.get(endpoint_key(scratch.network, address_be)) }
+    unsafe { ENDPOINTS.get(endpoint_key(network.vni, address_be)) }
 }
 
 /// Whether the task accepts new flows. If the agent on the task's node is down, the answer is no for TCP. For
 /// UDP, that outage is ignored, because the datagram may belong to an existing flow.
 #[inline(always)]
-fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
-    let Some(endpoint) = endpoint(scratch, task_be) else {
+fn is_serving<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>, task_be: A) -> bool {
+    let Some(endpoint) = endpoint(network, task_be) else {
         return false;
     };
-    let is_node_down = if scratch.headers.protocol == TCP {
+    let is_node_down = if headers.protocol == TCP {
         is_marked(endpoint.node)
     } else {
         is_gone(endpoint.node)
@@ -197,76 +206,80 @@ fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
 /// Selects a backend by hash. Skips dead nodes, and uses nodes whose agent is down only as a fallback.
 /// Returns zero if no backend is found.
 #[inline(always)]
-fn pick<A: Family>(scratch: &mut Scratch<A>, backends: u32) -> A {
-    let from = scratch.headers.tuple;
+fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, backends: u32) -> A {
+    let from = packet.headers.tuple;
     let client = from.source_be.address();
-    let seed = u64::from(from.destination_be.digest_be()) ^ u64::from(scratch.now_s) << 32;
+    let seed = u64::from(from.destination_be.digest_be()) ^ u64::from(packet.now_s) << 32;
     let hash = flow_hash(
         seed,
         &client,
         from.source_port_be,
         from.destination_port_be,
-        scratch.headers.protocol,
+        packet.headers.protocol,
     );
     let mut slot = scale(hash, backends);
     let mut key = BackendKey {
-        network: scratch.network,
+        network: network.vni,
         slot,
         vip: from.destination_be.address(),
     };
-    // Keep the fallback backend in `scratch`, not in a local variable, so that the verifier does not track it
-    // through the loop.
-    scratch.to.destination_be = A::default();
+    // Keep the fallback backend in the scratch map, not in a local variable, so that the verifier does not
+    // track it through the loop.
+    packet.to.destination_be = A::default();
     for _ in 0..MAX_ATTEMPTS {
         key.slot = slot;
         // SAFETY: plain numbers.
         if let Some(backend) = unsafe { BACKENDS.get(key) } {
             match mark(backend.node) {
                 MARK_GONE => {}
-                MARK_SILENT => scratch.to.destination_be = A::of(&backend.address),
+                MARK_SILENT => packet.to.destination_be = A::of(&backend.address),
                 _ => return A::of(&backend.address),
             }
         }
         slot = if slot + 1 < backends { slot + 1 } else { 0 };
     }
-    scratch.to.destination_be
+    packet.to.destination_be
 }
 
-/// Marks the flow of `scratch.key` as reset, because its task is gone.
+/// Marks a flow as reset, because its task is gone.
 #[inline(never)]
-fn end<A: Family>(scratch: &mut Scratch<A>) {
-    if let Some(found) = flows::find(scratch, FLOW_VIP) {
+fn end(key: &FlowKey) {
+    if let Some(found) = flows::find(key, FLOW_VIP) {
         found.value.reverse |= RST;
     }
 }
 
-/// Rewrites the packet to `scratch.to`, and sends it.
+/// Rewrites the packet to `scratch.packet.to`, and sends it.
 #[inline(never)]
 fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let task_be = scratch.to.destination_be;
-    let Some(endpoint) = endpoint(scratch, task_be) else {
+    let task_be = scratch.packet.to.destination_be;
+    let Some(endpoint) = endpoint(&scratch.network, task_be) else {
         return Verdict::refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = task_be.mac(endpoint.mac_tail);
     if ifindex == 0 && is_gone(node) {
-        end(scratch);
+        end(&scratch.packet.key);
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
+    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.sender.policy & POLICY_OVERLAY != 0 {
         let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), true);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
     }
-    let remote = if ifindex == 0 { remote_of(scratch, node) } else { 0 };
+    let remote = if ifindex == 0 {
+        remote_of(&mut scratch.network, node)
+    } else {
+        0
+    };
     if ifindex == 0 && remote == 0 {
         return Verdict::refuse(DropReason::DeadNode);
     }
     // Check the size before the rewrite, because the ICMP error must quote the original packet.
-    if ifindex == 0 && is_too_big(skb, &scratch.headers, scratch.mtu) {
-        scratch.icmp_source_be = scratch.gateway_be;
+    if ifindex == 0 && is_too_big(skb, &scratch.packet.headers, scratch.network.mtu) {
+        scratch.reply.icmp_source_be = scratch.network.gateway_be;
         return Verdict::TOO_BIG;
     }
     if translate(skb, scratch) != 0 {
@@ -275,6 +288,6 @@ fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Ver
     if ifindex != 0 {
         to_local(skb, mac, ifindex)
     } else {
-        through_tunnel(skb, scratch, task_be, remote)
+        through_tunnel(skb, &scratch.network, task_be, remote)
     }
 }
