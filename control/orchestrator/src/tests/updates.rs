@@ -10,7 +10,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::state::*;
-use scenario::{Scenario, any_scenario};
+use scenario::{Disturbance, End, Scenario, TaskBehaviour, any_scenario};
 
 /// Lists all service modes. Each mode is set up to give exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
@@ -85,26 +85,70 @@ proptest! {
 #[test]
 fn last_slot_is_monitored_while_starting() {
     let mut case = Scenario::plain(2);
-    case.courses = vec![
-        scenario::TaskBehaviour::runs(),
-        scenario::TaskBehaviour::FailsAfter(9),
-    ];
+    case.courses = vec![TaskBehaviour::runs(), TaskBehaviour::FailsAfter(9)];
     assert_eq!(case.run(), "paused");
 }
 
 #[test]
 fn a_single_replica_can_fail_an_update() {
     for course in [
-        scenario::TaskBehaviour::Rejected,
-        scenario::TaskBehaviour::FailsAfter(9),
-        scenario::TaskBehaviour::ends(0),
+        TaskBehaviour::Rejected,
+        TaskBehaviour::FailsAfter(9),
+        TaskBehaviour::ends(0),
     ] {
         let mut case = Scenario::plain(1);
         case.courses = vec![course];
         assert_eq!(case.run(), "paused");
         // The rollback's task has the old spec, and runs well.
         case.update.failure_action = FailureAction::Rollback as i32;
-        case.courses.push(scenario::TaskBehaviour::runs());
+        case.courses.push(TaskBehaviour::runs());
         assert_eq!(case.run(), "rollback_completed");
     }
+}
+
+/// A `start-first` update of all slots at once. The node with this number is drained after `seconds`.
+fn start_first_with_drain(replicas: u64, node: usize, seconds: i64) -> Scenario {
+    let mut case = Scenario::plain(replicas);
+    case.update.order = UpdateOrder::StartFirst as i32;
+    case.update.parallelism = 0;
+    case.disturbances = vec![(seconds, node, Disturbance::Availability(Availability::Drain))];
+    case
+}
+
+/// The new task's node is drained after 4 of the 5 seconds of monitoring. The task serves for one more second,
+/// until its replacement runs. The replacement then fails, which must pause the update.
+#[test]
+fn replacement_is_monitored_although_drained_task_outlasts_monitor_time() {
+    let mut case = start_first_with_drain(1, 1, 4);
+    case.courses = vec![
+        TaskBehaviour::runs(),
+        TaskBehaviour::Runs(1, Some((0, End::Fails))),
+        TaskBehaviour::runs(),
+    ];
+    assert_eq!(case.run(), "paused");
+}
+
+/// In one of two slots, the new task fails on its drained node, and so does its replacement. Half of the slots
+/// may fail.
+#[test]
+fn two_failed_tasks_of_one_slot_count_as_one_failure() {
+    let mut case = start_first_with_drain(2, 0, 1);
+    case.update.max_failure_ratio = 0.5;
+    case.courses = vec![
+        TaskBehaviour::ends(3),
+        TaskBehaviour::runs(),
+        TaskBehaviour::FailsAfter(3),
+        TaskBehaviour::runs(),
+    ];
+    assert_eq!(case.run(), "completed");
+}
+
+/// The new task starts to run just as its node is drained, and the restart policy ends it. The old task must
+/// serve until the next new task runs.
+#[test]
+fn old_task_keeps_serving_if_drained_new_task_may_not_restart() {
+    let mut case = start_first_with_drain(1, 1, 3);
+    case.restart.condition = RestartCondition::None as i32;
+    case.courses = vec![TaskBehaviour::Runs(3, None)];
+    assert_eq!(case.run(), "completed");
 }

@@ -5,6 +5,7 @@
 use skep_model::*;
 
 use crate::plan::round::Round;
+use crate::state::slot_key_of;
 use crate::update_settings;
 
 fn set_status(round: &mut Round, service: &Service, status: UpdateStatus, step: SetUpdateStatus) {
@@ -95,7 +96,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
 }
 
 /// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is
-/// the number of tasks to replace.
+/// the number of tasks to replace. `new_tasks` is ordered by slot, and then by age.
 pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
     let monitor = update_settings::monitor(config);
     let counts = |task: &&&Task| {
@@ -105,7 +106,9 @@ pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u6
         };
         task.failed_at.is_some_and(is_early)
     };
-    let failures: Vec<&'a Task> = new_tasks.iter().filter(counts).copied().collect();
+    let mut failures: Vec<&'a Task> = new_tasks.iter().filter(counts).copied().collect();
+    // A task on a drained node and its replacement may both fail. As in Swarm, a slot counts only once.
+    failures.dedup_by_key(|task| slot_key_of(task));
     let ratio = failures.len() as f32 / total_slots.max(1) as f32;
     if ratio <= config.max_failure_ratio {
         return None;

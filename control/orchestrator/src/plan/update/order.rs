@@ -14,7 +14,9 @@ use crate::volume_data::local_volumes;
 /// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is
 /// serving, or if the new task would wait forever for the old task's resources.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
-    let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
+    // This round may already have stopped a task on a drained node, if its restart policy allows no successor.
+    let keeps_serving = |task: &&&Task| serves(round, task) && !round.touched.contains(&task.id);
+    let Some(serving) = slot.iter().rfind(keeps_serving) else {
         return stop_first(round, service, slot, task);
     };
     if !fits_beside(round.state, service, serving) {

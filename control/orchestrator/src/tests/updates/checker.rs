@@ -30,7 +30,8 @@ struct TaskHistory {
     ran: Option<Timestamp>,
     /// When the task ended by itself or became unhealthy.
     failed: Option<Timestamp>,
-    /// When the managers stopped the task although it was healthy.
+    /// When the task was stopped although it was healthy, or when its node was drained. Swarm stops a task at
+    /// the drain, so the time that a `start-first` task serves afterwards does not count as monitored.
     dropped: Option<Timestamp>,
 }
 
@@ -150,7 +151,8 @@ impl UpdateChecker {
             }
         }
         for life in self.lives.iter_mut().filter(|l| l.failed.is_none()) {
-            if state.tasks.get(life.id.as_str()).is_none_or(|t| !should_run(t)) {
+            let task = state.tasks.get(life.id.as_str());
+            if task.is_none_or(|t| !should_run(t) || is_on_drained_node(state, t)) {
                 life.dropped.get_or_insert(now);
             }
         }
@@ -159,14 +161,14 @@ impl UpdateChecker {
         self.emptied.retain(|home, _| is_there(home));
     }
 
-    /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed or
-    /// outlasted the monitor time.
+    /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed within
+    /// the monitor time, or outlasted it.
     fn new_tasks(&self, home: &OwnedSlot, monitor: Nanos, now: Timestamp) -> Vec<&TaskHistory> {
         let mut tasks = Vec::new();
         let since = &self.lives[self.before..];
         for life in since.iter().filter(|life| life.home == *home) {
             tasks.push(life);
-            if life.failed.is_some() || life.is_proven(monitor, now) {
+            if life.fails_update(monitor) || life.is_proven(monitor, now) {
                 break;
             }
         }
@@ -230,7 +232,7 @@ impl UpdateChecker {
                 panic!("{home:?} was forgotten");
             };
             assert!(
-                last.failed.is_some() || last.is_proven(monitor, now),
+                last.fails_update(monitor) || last.is_proven(monitor, now),
                 "{last:?} was not watched to the end"
             );
         }
@@ -285,7 +287,7 @@ impl UpdateChecker {
 impl TaskHistory {
     /// Whether the task ran for the whole monitor time.
     fn is_proven(&self, monitor: Nanos, now: Timestamp) -> bool {
-        let until = self.failed.or(self.dropped).unwrap_or(now);
+        let until = self.dropped.or(self.failed).unwrap_or(now);
         self.ran.is_some_and(|ran| until - ran >= monitor)
     }
 
@@ -309,18 +311,18 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
 /// Whether a healthy task keeps serving the slot on a drained node until its replacement runs. Only
 /// `start-first` services keep such a task.
 fn is_served_from_drained_node(state: &ClusterState, home: &OwnedSlot) -> bool {
-    let is_drained =
-        |node: &Node| node.state() != NodeState::Down && node.spec.availability() == Availability::Drain;
     state.tasks.values().any(|task| {
         slot_of(task) == *home
             && should_run(task)
             && task.status.state == TaskState::Running as i32
             && !task.status.unhealthy
-            && state
-                .nodes
-                .get(&task.node_id)
-                .is_some_and(|node| is_drained(node))
+            && is_on_drained_node(state, task)
     })
+}
+
+fn is_on_drained_node(state: &ClusterState, task: &Task) -> bool {
+    let node = state.nodes.get(&task.node_id);
+    node.is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() == Availability::Drain)
 }
 
 /// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and
