@@ -18,6 +18,8 @@ ip link set lo up
 hostname skep-vm
 # Malformed ones, for each program: the millions of other runs would take hours here.
 export SKEP_PACKETS=50000
+# The tests run without cargo, which sets this variable (.cargo/config.toml).
+export PROPTEST_RNG_SEED=0
 echo "skep-vm: begin"
 result=0
 eval "$COMMANDS"

@@ -173,22 +173,22 @@ fn the_last_pass_makes_the_target_identical() {
     });
 }
 
-/// Runs a test with random input. Every run has the same input, so that a new failure comes from a change of
-/// the code. `PROPTEST_CASES` replaces the number of cases, and makes new input for each run.
+/// Runs a test with random input. The input depends on `PROPTEST_RNG_SEED`, and differs between the calls of
+/// one test.
 pub fn check<S: Strategy>(cases: u32, strategy: &S, test: impl AsyncFn(S::Value)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
     let mut config = Config {
+        cases,
         source_file: Some(file!()),
         max_shrink_iters: 200,
         ..Config::default()
     };
-    if std::env::var_os("PROPTEST_CASES").is_none() {
+    if let RngSeed::Fixed(seed) = &mut config.rng_seed {
         thread_local!(static CALLS: Cell<u64> = const { Cell::new(0) });
-        config.cases = cases;
-        config.rng_seed = RngSeed::Fixed(CALLS.replace(CALLS.get() + 1));
+        *seed = (*seed << 8) | CALLS.replace(CALLS.get() + 1);
     }
     let result = TestRunner::new(config).run(strategy, |input| {
         runtime.block_on(test(input));

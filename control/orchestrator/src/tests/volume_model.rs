@@ -3,8 +3,8 @@
 //! follows the printed advice until all tasks run.
 //!
 //! `oracle.rs` keeps its own record of the newest data, and checks each start of a task. `host.rs` simulates
-//! the agents, and `events.rs` the people. `PROPTEST_CASES=100000` runs more histories, and
-//! `PROPTEST_RNG_SEED` other ones.
+//! the agents, and `events.rs` the people. `cargo xtask test properties --part volume_model --minutes 10` runs
+//! other histories.
 
 mod cases;
 mod events;
@@ -14,7 +14,6 @@ mod oracle;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use skep_model::*;
 
 use super::world::{World, node};
@@ -152,11 +151,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 200,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn tasks_start_only_on_the_newest_data(
