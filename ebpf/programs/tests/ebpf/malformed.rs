@@ -1,8 +1,7 @@
 //! Sends random packets, many of them malformed, through each program, and compares every verdict with a
 //! second implementation (`reference.rs`).
 //!
-//! Every packet must be counted. Set `SKEP_PACKET_SEED` to repeat a run. `SKEP_PACKETS` is the number of
-//! packets for each program.
+//! Every packet must be counted. `SKEP_PACKETS` is the number of packets for each seed and program.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -150,14 +149,16 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn random_packets_match_reference() {
+fn search_fuzz_packets() {
     let _lock = crate::traffic_generator::lock_cpus();
-    let seed = number("SKEP_PACKET_SEED").unwrap_or_else(|| {
-        let clock = Datapath::now().expect("a clock");
-        mix(clock.as_nanos() as u64)
-    });
     let each = number("SKEP_PACKETS").unwrap_or(700_000);
-    println!("repeat it by SKEP_PACKET_SEED={seed} SKEP_PACKETS={each}");
+    skep_sim::search("fuzz", "packets", 0..1, |seed| {
+        random_packets_match_reference(SeededRng(seed).next(), each);
+        each
+    });
+}
+
+fn random_packets_match_reference(seed: u64, each: u64) {
     // Half of the packets run in parallel on a second node.
     let (mut seen, others) = std::thread::scope(|scope| {
         let others = scope.spawn(|| decide(mix(seed), each / 2));
@@ -228,7 +229,7 @@ fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
                 let allowed = allowed(&mut reference, entry, &bytes, segment_size);
                 assert!(
                     fits(&outcome) && allowed.contains(&outcome.verdict),
-                    "packet {number} of seed {seed}, {:?} on {}, segments of {segment_size}: {outcome:?}, not {allowed:?}\n{bytes:02x?}",
+                    "packet {number}, {:?} on {}, segments of {segment_size}: {outcome:?}, not {allowed:?}\n{bytes:02x?}",
                     entry.program,
                     entry.ifindex,
                 );
