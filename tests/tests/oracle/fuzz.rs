@@ -5,13 +5,13 @@
 //! generates requests that name existing objects, and schemathesis generates the rest.
 //!
 //! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED`
-//! selects other requests, and `SKEP_FUZZ_SECONDS` lets `generator.rs` make more.
+//! selects other requests, and `SKEP_FUZZ_REQUESTS` lets `generator.rs` make more.
 
 mod generator;
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
@@ -25,7 +25,8 @@ use super::{DIRECTORY, Fixture, read};
 use generator::RequestGenerator;
 
 const SEED: u32 = 1;
-const SECONDS: u64 = 30;
+/// The number of requests of our own generator. With a time limit, a faster machine would send other requests.
+const REQUESTS: usize = 600;
 /// The number of valid requests that schemathesis generates for each operation. It generates as many invalid
 /// ones.
 const CASES_PER_OPERATION: u32 = 4;
@@ -64,18 +65,17 @@ fn schema() -> Result<Value> {
 
 /// Sends the requests of our own generator.
 pub fn run(fixture: &Fixture) -> Result<()> {
-    let given = std::env::var("SKEP_FUZZ_SECONDS").ok();
-    let seconds = given.and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
+    let given = std::env::var("SKEP_FUZZ_REQUESTS").ok();
+    let requests = given.and_then(|text| text.parse().ok()).unwrap_or(REQUESTS);
     let seed = seed();
-    println!("repeat it by SKEP_FUZZ_SEED={seed} SKEP_FUZZ_SECONDS={seconds}");
+    println!("repeat it by SKEP_FUZZ_SEED={seed} SKEP_FUZZ_REQUESTS={requests}");
     let schema = schema()?;
     let mut generator = RequestGenerator {
         random: Random::new(seed.into()),
         schema: &schema,
     };
-    let start = Instant::now();
     let mut fuzz_run = FuzzRun::new(fixture);
-    while start.elapsed() < Duration::from_secs(seconds) && fuzz_run.wrong.len() < MAX_FAILURES {
+    while fuzz_run.count < requests && fuzz_run.wrong.len() < MAX_FAILURES {
         fuzz_run.send(&generator.request()?)?;
     }
     fuzz_run.end(seed)
@@ -87,6 +87,8 @@ pub fn schemathesis(fixture: &Fixture) -> Result<()> {
     let seed = seed();
     println!("repeat it by SKEP_FUZZ_SEED={seed}");
     let mut generator = Command::new(tools::python());
+    // The order of Python's sets depends on this seed, which is random by default.
+    generator.env("PYTHONHASHSEED", "0");
     generator.current_dir(DIRECTORY).args([
         "cases.py",
         "schema.json",
