@@ -4,6 +4,7 @@
 
 mod bugs;
 mod layer;
+mod properties;
 mod requirement;
 mod runner;
 mod search;
@@ -98,7 +99,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(topic) => ensure!(layers.len() == 1, "`{topic}` is a search and runs alone"),
         None => ensure!(
             !options.search.are_given(),
-            "--part, --seed, --minutes and --bug are only for a search, such as `disks`"
+            "--part, --seed, --count, --minutes and --bug are only for a search, such as `disks`"
         ),
     }
     let mut summary = prepare(&mut layers, options.is_default_size())?;

@@ -5,8 +5,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The first seed. Without [`SECONDS_VAR`], the only seed.
+/// The first seed. Without [`COUNT_VAR`] and [`SECONDS_VAR`], the only seed.
 const SEED_VAR: &str = "SKEP_SEARCH_SEED";
+/// How many seeds the search runs.
+const COUNT_VAR: &str = "SKEP_SEARCH_COUNT";
 /// How long the search runs.
 const SECONDS_VAR: &str = "SKEP_SEARCH_SECONDS";
 /// The directory with the totals of earlier runs.
@@ -16,17 +18,19 @@ const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 /// fault. The command that repeats the seed is then printed.
 ///
 /// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the
-/// seeds are `usual`. A run for a given time continues at the seed where the last such run stopped, and adds
-/// to its totals.
+/// seeds are `usual`. A run for a given time or number of seeds continues at the seed where the last such run
+/// stopped, and adds to its totals.
 pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
     let chosen = number(SEED_VAR);
     let limit = number(SECONDS_VAR).map(Duration::from_secs);
     let file = totals_dir().map(|dir| dir.join(format!("{topic}-{part}")));
     let before = file.as_deref().map_or_else(Totals::default, Totals::read);
-    let seeds = match (chosen, limit) {
+    let seeds = match (chosen, long_run_count()) {
         (None, None) => usual,
-        (Some(seed), None) => seed..seed.saturating_add(1),
-        (_, Some(_)) => chosen.unwrap_or(before.seeds)..u64::MAX,
+        (_, count) => {
+            let first = chosen.unwrap_or(before.seeds);
+            first..first.saturating_add(count.unwrap_or(1))
+        }
     };
     let first = seeds.start;
     let start = Instant::now();
@@ -52,8 +56,13 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
 /// The directory with the totals of earlier runs, if this run adds to them. A search may keep more metrics
 /// there.
 pub fn totals_dir() -> Option<PathBuf> {
-    let adds = number(SEED_VAR).is_none() && number(SECONDS_VAR).is_some();
+    let adds = number(SEED_VAR).is_none() && long_run_count().is_some();
     std::env::var_os(TOTALS_VAR).filter(|_| adds).map(PathBuf::from)
+}
+
+/// The max number of seeds, if this is a run for a given time or number of seeds.
+fn long_run_count() -> Option<u64> {
+    number(COUNT_VAR).or(number(SECONDS_VAR).map(|_| u64::MAX))
 }
 
 fn number(variable: &str) -> Option<u64> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::{command, target_dir, workspace};
 
+use super::properties;
 use crate::{files, step};
 
 /// A search that needs more seeds to find a bug is too weak.
@@ -53,10 +54,14 @@ pub fn run(topic: &str, name: &str, first_seed: u64, unit_tests: impl Fn() -> Co
 /// Runs one seed after the other, until one fails as expected.
 fn search(topic: &str, expected: &Expectation, first_seed: u64, tests: impl Fn() -> Command) -> Result<()> {
     let Expectation { part, symptoms } = expected;
+    let (test, variable) = match topic {
+        properties::TOPIC => (part.clone(), properties::SEED_VAR),
+        _ => (format!("search_{topic}_{part}"), "SKEP_SEARCH_SEED"),
+    };
     for seed in (first_seed..).take(MAX_SEEDS as usize) {
         let mut command = tests();
-        command.args(["--quiet", "--", &format!("search_{topic}_{part}")]);
-        command.env("SKEP_SEARCH_SEED", seed.to_string());
+        command.args(["--quiet", "--", &test]);
+        command.env(variable, seed.to_string());
         // Another failure of the same seed must not hide the expected one.
         command.env("SKEP_FUZZ_KEEP_GOING", "1");
         let output = command::run(&mut command, COMMAND_TIMEOUT)?;

@@ -47,6 +47,8 @@ pub enum Layer {
     /// A search: random input for everything that reads what others send. The layers `unit` and `ebpf` run
     /// its first seeds.
     Fuzz,
+    /// A search: the property tests, including the volume model. The layer `unit` runs seed 0.
+    Properties,
 }
 
 /// A part of a layer that one command runs.
@@ -127,13 +129,14 @@ impl Layer {
             Layer::Simulation => Some("simulation"),
             Layer::Disks => Some("disks"),
             Layer::Fuzz => Some("fuzz"),
+            Layer::Properties => Some("properties"),
             _ => None,
         }
     }
 
     pub fn jobs(self) -> &'static [Job] {
         match self {
-            Layer::Unit | Layer::Disks => &[Job::Unit],
+            Layer::Unit | Layer::Disks | Layer::Properties => &[Job::Unit],
             Layer::Ebpf => &[Job::Isolated(&["ebpf"])],
             Layer::Basics => &[Job::Suite("cluster")],
             Layer::Pages => &[Job::Isolated(&["pages", "browser"])],
@@ -159,7 +162,7 @@ impl Layer {
     /// Returns what `setup` must install, besides the tools that compile the agent and run the tests.
     pub fn purposes(self) -> &'static [Purpose] {
         match self {
-            Layer::Unit | Layer::Disks => &[],
+            Layer::Unit | Layer::Disks | Layer::Properties => &[],
             Layer::Ebpf | Layer::Basics | Layer::Simulation | Layer::Fuzz => &[Purpose::Nodes],
             Layer::Topologies => &[Purpose::Nodes, Purpose::Tests, Purpose::Rootfs, Purpose::Benches],
             Layer::Machines => Purpose::TEST_MACHINES,
@@ -170,7 +173,7 @@ impl Layer {
 
     pub fn requirements(self) -> &'static [Requirement] {
         match self {
-            Layer::Unit | Layer::Disks => &[],
+            Layer::Unit | Layer::Disks | Layer::Properties => &[],
             Layer::Pages | Layer::Simulation => &[NAMESPACES],
             Layer::Node | Layer::Cluster | Layer::Faults | Layer::Smoke => {
                 &[NAMESPACES, BPF, CGROUPS, LINKS, NFTABLES, LOOP_DEVICES]
@@ -180,7 +183,10 @@ impl Layer {
     }
 
     pub fn needs_ebpf_programs(self) -> bool {
-        !matches!(self, Layer::Unit | Layer::Disks | Layer::Simulation)
+        !matches!(
+            self,
+            Layer::Unit | Layer::Disks | Layer::Properties | Layer::Simulation
+        )
     }
 
     /// Returns whether the tests start nodes with the program `skep`.

@@ -1,6 +1,6 @@
 //! Runs the tests that search for faults with seeds, for one seed or for a given time. The tests of a topic
 //! are the unit tests named `search_<topic>_<part>`. They read the variables that are set here in
-//! `tests/sim/src/search.rs`.
+//! `tests/sim/src/search.rs`. The property tests have other names and variables: see `properties.rs`.
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use skep_tests::command;
 
-use super::bugs;
+use super::{bugs, properties};
 use crate::step;
 
 /// More threads than any topic has parts, so that all parts run side by side.
@@ -22,16 +22,20 @@ pub struct Options {
     /// For a search: runs only this part.
     #[arg(long, value_name = "NAME")]
     part: Option<String>,
-    /// For a search: runs only this seed. With --minutes: starts at this seed, and leaves the totals alone.
+    /// For a search: runs only this seed. With --minutes or --count: starts at this seed, and leaves the
+    /// totals alone.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
+    /// For a search: runs this many seeds, from the seed where the last run stopped.
+    #[arg(long, value_name = "N")]
+    count: Option<u64>,
     /// For a search: runs for this long, from the seed where the last run stopped. The totals are in
     /// target/searches.
     #[arg(long, value_name = "M")]
     minutes: Option<u64>,
     /// For a search: plants this bug of tests/bugs (or `all`) in a copy of the tree, and fails unless the
     /// search finds it.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["part", "minutes"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["part", "count", "minutes"])]
     bug: Option<String>,
 }
 
@@ -41,7 +45,7 @@ impl Options {
     }
 
     pub fn is_long(&self) -> bool {
-        self.minutes.is_some() || self.bug.is_some()
+        self.count.is_some() || self.minutes.is_some() || self.bug.is_some()
     }
 }
 
@@ -51,15 +55,19 @@ pub fn run(topic: &str, options: &Options, unit_tests: impl Fn() -> Command) -> 
         return bugs::run(topic, name, options.seed.unwrap_or(1), unit_tests);
     }
     step::run_verbose("build the tests", unit_tests().arg("--no-run"))?;
-    let prefix = format!("search_{topic}_");
-    let listed = command::run(
-        unit_tests().args(["--", "--list", &prefix]),
-        Duration::from_secs(300),
-    )?
-    .ok()?;
-    let tests = choose(&listed, &prefix, options.part.as_deref())?;
+    let listed = command::run(unit_tests().args(["--", "--list"]), Duration::from_secs(300))?.ok()?;
     let totals = skep_tests::target_dir().join("searches");
     fs::create_dir_all(&totals).with_context(|| format!("make {}", totals.display()))?;
+    if topic == properties::TOPIC {
+        let tests = properties::choose(&listed, options.part.as_deref())?;
+        let seeds = properties::Seeds {
+            first: options.seed,
+            count: options.count,
+            time: options.minutes.map(|minutes| Duration::from_secs(minutes * 60)),
+        };
+        return properties::run(&tests, options.part.as_deref(), &seeds, &totals, unit_tests);
+    }
+    let tests = choose(&listed, &format!("search_{topic}_"), options.part.as_deref())?;
     let seconds = options.minutes.map(|minutes| minutes * 60);
     let mut command = unit_tests();
     command
@@ -74,6 +82,11 @@ pub fn run(topic: &str, options: &Options, unit_tests: impl Fn() -> Command) -> 
         .args(&tests)
         .env("SKEP_SEARCH_TOTALS", totals)
         .envs(options.seed.map(|seed| ("SKEP_SEARCH_SEED", seed.to_string())))
+        .envs(
+            options
+                .count
+                .map(|count| ("SKEP_SEARCH_COUNT", count.to_string())),
+        )
         .envs(seconds.map(|seconds| ("SKEP_SEARCH_SECONDS", seconds.to_string())));
     if let Some(minutes) = options.minutes {
         step::print_line(&format!(
