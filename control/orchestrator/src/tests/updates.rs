@@ -10,7 +10,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::state::*;
-use scenario::{Disturbance, End, Scenario, TaskBehaviour, any_scenario};
+use scenario::{Disturbance, Edit, End, Scenario, TaskBehaviour, any_scenario};
 
 /// Lists all service modes. Each mode is set up to give exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
@@ -151,4 +151,23 @@ fn old_task_keeps_serving_if_drained_new_task_may_not_restart() {
     case.restart.condition = RestartCondition::None as i32;
     case.courses = vec![TaskBehaviour::Runs(3, None)];
     assert_eq!(case.run(), "completed");
+}
+
+/// A slot's tasks keep failing after a rollback. Another update is rolled back before it reaches that slot. The
+/// slot is up to date then, so as in Swarm, the second rollback does not wait for it.
+#[test]
+fn rollback_does_not_wait_for_slot_that_is_up_to_date() {
+    let mut case = Scenario::plain(3);
+    case.nodes = 1;
+    case.update.parallelism = 3;
+    case.restart.delay = Some(SECOND);
+    case.courses = vec![TaskBehaviour::Runs(5, None)];
+    case.courses.extend([TaskBehaviour::Rejected; 3]);
+    // Of two disturbances at the same time, the later entry comes first.
+    case.disturbances = vec![
+        (5, 0, Disturbance::Update(Edit::Back)),
+        (12, 0, Disturbance::Update(Edit::Back)),
+        (12, 0, Disturbance::Update(Edit::Task)),
+    ];
+    assert_eq!(case.run(), "rollback_paused");
 }

@@ -115,6 +115,14 @@ impl UpdateChecker {
 
     /// Starts tracking a new update after the spec has changed.
     fn begin(&mut self, state: &ClusterState) {
+        // If the last update gave a slot a task, the slot waits for that task, whatever failed there before.
+        for life in &self.lives[self.before..] {
+            if self.outdated.contains(&life.home)
+                && let Some(before) = self.emptied.get_mut(&life.home)
+            {
+                *before = self.before.max(*before);
+            }
+        }
         self.spec_version = service(state).spec_version;
         self.before = self.lives.len();
         let mut slots: BTreeMap<OwnedSlot, bool> = BTreeMap::new();
@@ -129,12 +137,6 @@ impl UpdateChecker {
             .collect();
         let serves = served(state);
         self.emptied.retain(|home, _| !serves.contains(home));
-        for (home, before) in &mut self.emptied {
-            // Ignore earlier failures in this slot, because they belong to another update.
-            if self.outdated.contains(home) {
-                *before = self.before;
-            }
-        }
     }
 
     fn note(&mut self, state: &ClusterState, now: Timestamp) {
@@ -194,7 +196,12 @@ impl UpdateChecker {
         );
         let serves = served(state);
         let is_empty = |(home, before): &(&OwnedSlot, &usize)| {
-            let mut since = self.lives[**before..].iter().filter(|life| life.home == **home);
+            // In a slot that this update replaces, ignore the failures that belong to earlier updates.
+            let first = match self.outdated.contains(*home) {
+                true => self.before.max(**before),
+                false => **before,
+            };
+            let mut since = self.lives[first..].iter().filter(|life| life.home == **home);
             !serves.contains(*home) && !since.any(|life| life.ran.is_some() || life.failed.is_some())
         };
         let empty = self.emptied.iter().filter(is_empty).count() as u64;
