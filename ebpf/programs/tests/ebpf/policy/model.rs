@@ -245,7 +245,7 @@ fn random_rules_decide_like_the_model() {
     for container in 0..CONTAINERS {
         lab.container(0, &[(APP, address(container))]);
     }
-    let mut runner = TestRunner::default();
+    let mut runner = TestRunner::deterministic();
     let mut open: Vec<Connection> = Vec::new();
     let mut outcomes: BTreeMap<Option<DropReason>, usize> = BTreeMap::new();
     for round in 0..RULE_SETS {
