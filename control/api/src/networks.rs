@@ -22,6 +22,7 @@ use skep_model::{
 use skep_orchestrator::labels::Scope;
 
 use crate::core::container_request::is_predefined;
+use crate::core::dto::addresses::trim_gateways;
 use crate::core::dto::network::{driver_name, inspect as network_dto};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
@@ -72,6 +73,9 @@ async fn list(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
             .as_str()
             .is_none_or(|id| local_networks.swarm_id(id).is_none())
     });
+    for network in &mut networks {
+        trim_gateways(network);
+    }
     let used = used_networks(api);
     let overlays = local_networks
         .overlays()

@@ -10,7 +10,7 @@ use skep_manager::{Authority, AuthorityError, ControlError, Manager, UnlockKey, 
 use skep_model::api::net::{Encryption, SetEncryption};
 use skep_model::{
     Availability, Change, Cluster, ClusterSpec, Code, RestoreInfo, RootRotation, StringEnum, Timestamp,
-    UpdateCluster,
+    UpdateCluster, netip,
 };
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::network::{connectivity, encryption};
@@ -136,10 +136,15 @@ fn check_pools(pools: &[String], size: u32) -> Result<(), ApiError> {
         return Err(bad_request(format!("subnet size is out of range: {size}")));
     }
     for pool in pools {
-        let bits = pool
-            .rsplit_once('/')
-            .and_then(|(_, bits)| bits.parse::<u32>().ok());
-        if bits.is_some_and(|bits| size < bits) {
+        let Some(network) = netip::parse_prefix(pool) else {
+            return Err(bad_request(format!("invalid address pool {pool:?}: not a CIDR")));
+        };
+        if network.network().is_unspecified() {
+            return Err(bad_request(format!(
+                "invalid address pool {pool:?}: it contains the unspecified address"
+            )));
+        }
+        if size < u32::from(network.prefix_len()) {
             return Err(bad_request(format!(
                 "invalid CIDR: {pool:?}. Subnet size is too small for pool: {size}"
             )));

@@ -1,6 +1,7 @@
 //! Tests of the API on a real socket. They use the real state machine and a small stub of the Docker Engine,
 //! but no Raft and no network.
 
+mod addresses;
 mod cli;
 mod clients;
 mod dns_zones;

@@ -27,6 +27,7 @@ pub mod join_token;
 pub mod json;
 pub mod local_image;
 pub mod manager_roster;
+pub mod netip;
 pub mod network_spec;
 pub mod object;
 pub mod policy;

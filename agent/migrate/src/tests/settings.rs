@@ -66,6 +66,30 @@ fn services_match_docker_api() {
 }
 
 #[test]
+fn a_name_server_that_is_no_address_does_not_cost_the_service() {
+    let mut old = Recording::new("debian-12", "one").old();
+    let service = old.services.iter_mut().find(|s| s.spec.name == "db").unwrap();
+    service
+        .spec
+        .task
+        .container
+        .dns
+        .get_or_insert_default()
+        .nameservers = vec!["pihole".into(), "10.1.1.2".into()];
+    service.previous_spec = Some(service.spec.clone());
+    let Translation { backup, notes, .. } = migrate_on(&old, "host1");
+    let service = backup.state.service_named("db").unwrap();
+    for spec in [&service.spec, service.previous_spec.as_ref().unwrap()] {
+        assert_eq!(
+            spec.task.container.dns.as_ref().unwrap().nameservers,
+            ["10.1.1.2"]
+        );
+    }
+    let note = "service db: its name server \"pihole\" is removed, because it is not an IP address";
+    assert!(notes.differences.contains(&note.to_string()), "{notes:?}");
+}
+
+#[test]
 fn networks_keep_their_ids_subnets_and_options() {
     for recording in Recording::all() {
         let state = migrate_on(&recording.old(), "host1").backup.state;

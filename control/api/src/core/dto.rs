@@ -5,6 +5,7 @@
 //! Empty fields are omitted where the Go structs omit them, because tools compare what they get with what
 //! they sent.
 
+pub mod addresses;
 pub mod cluster;
 pub mod floating_ip;
 pub mod network;

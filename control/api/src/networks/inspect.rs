@@ -8,15 +8,17 @@ use skep_common::chain;
 use skep_model::{NetworkAssignment, predefined};
 
 use crate::Api;
+use crate::core::dto::addresses::trim_gateways;
 use crate::core::dto::network::inspect as describe;
 use crate::core::dto::network_members;
 use crate::core::local_networks::LocalNetworks;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::daemon::Membership;
+use crate::io::engine::read;
 use crate::overlay_lookup::{find_overlay, find_overlay_by_prefix, known_networks};
-use crate::proxy::{ApiRequest, proxy_request};
-use crate::response::{ApiResult, api_error, bool_value, ok};
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
+use crate::response::{ApiResult, api_error, bool_value, full_body, ok, with_content_type};
 
 pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query) -> ApiResult {
     let options = InspectOptions {
@@ -44,7 +46,7 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         }
         None => {}
     }
-    let response = proxy_request(api, call).await;
+    let response = inspect_local(api, call).await;
     let unknown = response
         .as_ref()
         .is_ok_and(|response| response.status() == StatusCode::NOT_FOUND);
@@ -55,6 +57,27 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         return ok(&inspect_overlay(api, &local_networks, &overlay, options).await);
     }
     response
+}
+
+/// Inspects one of the Engine's own networks.
+async fn inspect_local(api: &Api, call: ApiRequest) -> ApiResult {
+    let path = call.path.clone();
+    let response = proxy_with_body(api, call, Vec::new()).await?;
+    if response.status() != StatusCode::OK {
+        return Ok(stream_response(response));
+    }
+    let bytes = read(response.into_body(), &path).await?;
+    if let Ok(mut network) = serde_json::from_slice(&bytes)
+        && trim_gateways(&mut network)
+    {
+        return ok(&network);
+    }
+    // Keep the Engine's bytes, because the CLI prints the fields in their order.
+    Ok(with_content_type(
+        StatusCode::OK,
+        "application/json",
+        full_body(bytes),
+    ))
 }
 
 /// The first API version whose inspect response has `Status`.

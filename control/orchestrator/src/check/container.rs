@@ -1,5 +1,5 @@
-//! Checks the container options of a service: image, stop grace period, mounts and health check. The errors
-//! begin with "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
+//! Checks the container options of a service: image, stop grace period, name servers, mounts and health
+//! check. The errors begin with "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
 //!
 //! These checks are no stricter than in Swarm, because a rejection would stop `docker stack deploy` after it
 //! has created only some of the services. A spec may pass although no node can create its container. The
@@ -21,6 +21,12 @@ pub fn validate_spec(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
     if spec.stop_grace_period.is_some_and(|p| p < 0) {
         return Err(invalid("ContainerSpec: stop-grace-period cannot be negative"));
+    }
+    let mut servers = spec.dns.iter().flat_map(|dns| &dns.nameservers);
+    if let Some(server) = servers.find(|server| !netip::is_addr(server)) {
+        return Err(invalid(format!(
+            "ContainerSpec: name server {server:?} is not an IP address"
+        )));
     }
     let mut targets = BTreeSet::new();
     for mount in &spec.mounts {

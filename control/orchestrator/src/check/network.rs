@@ -26,9 +26,9 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
             "ingress network cannot be internal: tasks reply to clients through it",
         ));
     }
+    spec.subnets().iter().try_for_each(validate_syntax)?;
     if spec.is_node_local() {
-        // For a node-local network, only `--ingress` is checked here. Each node's Docker Engine checks the
-        // other options.
+        // Each node's Docker Engine checks the other options of a node-local network.
         return match spec.ingress {
             true => Err(invalid("Ingress network can only be global scope network")),
             false => Ok(()),
@@ -37,6 +37,22 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
     validate_options(spec)?;
     let mut named = spec.subnets().iter().filter(|config| !config.subnet.is_empty());
     named.try_for_each(|config| validate_subnet(&config.subnet))
+}
+
+/// Checks that every client can parse the addresses. Tasks show them as the user wrote them.
+fn validate_syntax(config: &IpamConfig) -> Result<(), Rejection> {
+    for (option, text) in [("subnet", &config.subnet), ("ip-range", &config.range)] {
+        if !netip::is_prefix(text) {
+            return Err(invalid(format!("invalid {option} {text}: not a CIDR")));
+        }
+    }
+    let reserved = config.reserved.values().map(|text| ("auxiliary address", text));
+    for (option, text) in reserved.chain([("gateway", &config.gateway)]) {
+        if !netip::is_addr(text) {
+            return Err(invalid(format!("invalid {option} {text}: not an IP address")));
+        }
+    }
+    Ok(())
 }
 
 fn validate_options(spec: &NetworkSpec) -> Result<(), Rejection> {

@@ -6,7 +6,6 @@
 //! the same error text.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use skep_model::*;
 
@@ -178,9 +177,8 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
         )
     });
     let servers = spec.task.container.dns.iter().flat_map(|dns| &dns.nameservers);
-    let not_addresses = servers.filter(|server| server.parse::<IpAddr>().is_err());
-    let servers =
-        not_addresses.map(|server| format!("name server {server:?} has no effect: it is not an IP address"));
+    let empty = servers.filter(|server| server.is_empty());
+    let servers = empty.map(|_| "an empty name server has no effect".to_string());
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))

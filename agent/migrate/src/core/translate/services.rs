@@ -19,6 +19,14 @@ impl Builder<'_> {
                 continue;
             }
             let title = self.title(&service.id);
+            let dns = service.spec.task.container.dns.iter();
+            for server in dns.flat_map(|dns| &dns.nameservers) {
+                if !netip::is_addr(server) {
+                    self.notes.differences.push(format!(
+                        "{title}: its name server {server:?} is removed, because it is not an IP address"
+                    ));
+                }
+            }
             if service.is_being_updated {
                 self.notes.add_uncertainty(Loss::Updates, format!(
                     "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
@@ -97,6 +105,10 @@ impl Builder<'_> {
             if let Some(builtin) = network.and_then(builtin) {
                 attachment.target = builtin.id;
             }
+        }
+        // Docker accepted any text as a name server before version 29. Skep would refuse the entire service.
+        if let Some(dns) = &mut spec.task.container.dns {
+            dns.nameservers.retain(|server| netip::is_addr(server));
         }
         self.set_allow_label(Some(&old.name), &mut spec.labels);
         spec

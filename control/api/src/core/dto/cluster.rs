@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_model::{ClusterId, ClusterSpec};
+use skep_model::{ClusterId, ClusterSpec, netip};
 use skep_orchestrator::ipam::DEFAULT_POOL;
 use skep_orchestrator::trusted_roots;
 
@@ -42,7 +42,7 @@ impl From<&skep_model::Cluster> for ClusterInfo {
             default_addr_pool: cluster.default_address_pools_set.then(|| {
                 match cluster.default_address_pools.as_slice() {
                     [] => vec![DEFAULT_POOL.to_string()],
-                    pools => pools.to_vec(),
+                    pools => Vec::from_iter(pools.iter().filter(|pool| netip::is_prefix(pool)).cloned()),
                 }
             }),
             subnet_size: cluster.subnet_size,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skep_model::{Driver, IpamConfig, Network, NetworkAssignment, OVERLAY, VNI_OPTION};
 use skep_orchestrator::network::encryption::ENCRYPTED_OPTION;
 
-use super::{Labels, MetaDto, format_time, is_empty};
+use super::{Labels, MetaDto, addresses, format_time, is_empty};
 
 pub fn driver_name(network: &NetworkAssignment) -> &str {
     match network.driver.as_str() {
@@ -167,9 +167,9 @@ impl From<&Network> for SwarmNetwork {
 impl From<IpamConfig> for Subnet {
     fn from(config: IpamConfig) -> Subnet {
         Subnet {
-            subnet: config.subnet,
-            range: config.range,
-            gateway: config.gateway,
+            subnet: addresses::prefix(&config.subnet).to_string(),
+            range: addresses::prefix(&config.range).to_string(),
+            gateway: addresses::addr(&config.gateway).to_string(),
         }
     }
 }

@@ -13,6 +13,8 @@ use skep_model::{
 use skep_orchestrator::ipam::AddressAllocator;
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
 
+use super::addresses::addr;
+
 /// Adds the network's members to its inspect response.
 pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mut Value) {
     let peers = peers(state, network);
@@ -63,7 +65,9 @@ fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
     let nodes = nodes.into_iter().filter_map(|id| state.nodes.get(id));
     nodes
         .filter(|node| node.state() != NodeState::Down)
-        .map(|node| json!({"Name": node.id.get(..12).unwrap_or(&node.id), "IP": underlay_address(node)}))
+        .map(
+            |node| json!({"Name": node.id.get(..12).unwrap_or(&node.id), "IP": addr(underlay_address(node))}),
+        )
         .collect()
 }
 

@@ -9,7 +9,7 @@ use skep_model::{CronStatus, NetworkId, PortConfig, ServiceSpec};
 use skep_orchestrator::state::{is_job, is_vip_mode, networks_of};
 use skep_orchestrator::swarm_summary::ServiceStatus;
 
-use super::{MetaDto, VersionDto, format_time, is_empty};
+use super::{MetaDto, VersionDto, addresses, format_time, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -20,7 +20,7 @@ pub struct ServiceDto<'a> {
     pub meta: MetaDto,
     pub spec: Cow<'a, ServiceSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub previous_spec: Option<&'a ServiceSpec>,
+    pub previous_spec: Option<Cow<'a, ServiceSpec>>,
     pub endpoint: Endpoint,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_status: Option<UpdateStatus>,
@@ -78,8 +78,8 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
         ServiceDto {
             id: service.id.to_string(),
             meta: MetaDto::from(&service.meta),
-            spec: Cow::Borrowed(&service.spec),
-            previous_spec: service.previous_spec.as_ref(),
+            spec: addresses::service_spec(&service.spec),
+            previous_spec: service.previous_spec.as_ref().map(addresses::service_spec),
             endpoint: Endpoint {
                 spec: match service.spec.endpoint.as_ref().filter(|_| allocated) {
                     Some(spec) => json!(spec),

@@ -6,7 +6,7 @@ use skep_model::{GenericResource, NodeId, PortConfig, ServiceId, StringEnum, Tas
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::network::SwarmNetwork;
-use super::{Labels, MetaDto, VersionDto, format_time, is_empty};
+use super::{Labels, MetaDto, VersionDto, addresses, format_time, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -98,7 +98,7 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
         // Swarm shows the runtime for a service, but not for a task (moby daemon/cluster/convert/task.go).
         spec: TaskSpec {
             runtime: String::new(),
-            ..TaskSpec::clone(&task.spec)
+            ..addresses::task_spec(&task.spec)
         },
         service_id: task.service_id.clone(),
         slot: task.slot,
