@@ -3,6 +3,7 @@
 //!
 //! Docker's equivalent is the body of `/networks/create` (`CreateRequest` in moby api/types/network).
 
+use ipnet::IpNet;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +108,24 @@ impl IpamConfig {
             .iter()
             .any(|text| text.contains(':'))
     }
+
+    /// The prefix length of a subnet with the unspecified address, such as `0.0.0.0/26` or `::/64`. Since
+    /// Docker 29, that means any free subnet of this size, and a length of 0 means the default size (moby
+    /// daemon/libnetwork/ipams/defaultipam `RequestPool`). `None` for every other subnet.
+    pub fn requested_size(&self) -> Option<u8> {
+        let subnet: IpNet = self.subnet.parse().ok()?;
+        subnet.network().is_unspecified().then(|| subnet.prefix_len())
+    }
+
+    /// Whether a network with the subnet `allocated` has what this config requests.
+    pub fn is_met_by(&self, allocated: &str) -> bool {
+        match (self.requested_size(), allocated.parse::<IpNet>()) {
+            (Some(size), Ok(subnet)) => {
+                subnet.addr().is_ipv6() == self.is_ipv6() && (size == 0 || size == subnet.prefix_len())
+            }
+            _ => self.subnet == allocated,
+        }
+    }
 }
 
 impl NetworkSpec {
@@ -119,5 +138,29 @@ impl NetworkSpec {
     /// The subnets that the user requested.
     pub fn subnets(&self) -> &[IpamConfig] {
         self.ipam.as_ref().map_or(&[], |ipam| &ipam.configs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unspecified_subnet_is_met_by_any_subnet_of_its_size_and_family() {
+        for (requested, allocated, is_met) in [
+            ("0.0.0.0/26", "10.0.1.64/26", true),
+            ("0.0.0.0/26", "10.0.1.0/24", false),
+            ("0.0.0.0/0", "10.0.1.0/24", true),
+            ("::/0", "10.0.1.0/24", false),
+            ("::/64", "fd00::/64", true),
+            ("10.0.1.0/24", "10.0.1.0/24", true),
+            ("10.0.2.0/24", "10.0.1.0/24", false),
+        ] {
+            let config = IpamConfig {
+                subnet: requested.to_string(),
+                ..IpamConfig::default()
+            };
+            assert_eq!(config.is_met_by(allocated), is_met, "{requested} {allocated}");
+        }
     }
 }

@@ -169,12 +169,23 @@ pub fn overlap_warning(local_network: &IpNet, subnet: &IpNet, name: &str) -> Str
 
 /// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or floating IP.
 /// If possible, also avoids the hosts' local networks and the subnets of recently removed networks.
-pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
-    let (pools, size) = pools(state, family);
+///
+/// `size` is the prefix length, or 0 for the swarm's default. `siblings` are the other subnets of the new
+/// network, which are not in the state yet.
+pub fn next_subnet(
+    state: &ClusterState,
+    now: Timestamp,
+    family: Family,
+    size: u8,
+    siblings: &[IpNet],
+) -> Option<IpNet> {
+    let (pools, default_size) = pools(state, family);
+    let size = if size == 0 { default_size } else { size };
     let taken = ranges_to_avoid(state);
     let avoid: Vec<IpNet> = taken
         .used
         .keys()
+        .chain(siblings)
         .copied()
         .chain(floating_ips(state).map(IpNet::from))
         .collect();

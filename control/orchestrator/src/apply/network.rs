@@ -116,7 +116,7 @@ pub fn has_ipv6(spec: &NetworkSpec) -> bool {
 }
 
 /// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets
-/// the next free subnet.
+/// the next free subnet, and so does a subnet of which only the size is given.
 fn allocate_subnets(
     state: &ClusterState,
     at: ApplyContext,
@@ -135,10 +135,13 @@ fn allocate_subnets(
         }
         let has_several = requested.len() > 1;
         for config in requested {
-            let subnet = if config.subnet.is_empty() {
-                next_subnet(state, at, family, has_several)?
-            } else {
-                requested_subnet(state, config, &taken)?
+            let subnet = match (config.subnet.as_str(), config.requested_size()) {
+                ("", _) if has_several => {
+                    return Err(invalid("a network with several subnets must name each of them"));
+                }
+                ("", _) => next_subnet(state, at, family, 0, &[])?,
+                (_, Some(size)) => next_subnet(state, at, family, size, &siblings(spec, &taken))?,
+                (_, None) => requested_subnet(state, config, &taken)?,
             };
             taken.push(IpamConfig {
                 subnet: subnet.to_string(),
@@ -155,16 +158,20 @@ fn family_of(config: &IpamConfig) -> Family {
     if config.is_ipv6() { Family::V6 } else { Family::V4 }
 }
 
+/// The subnets that a new network names, and those that it has got so far.
+fn siblings(spec: &NetworkSpec, taken: &[IpamConfig]) -> Vec<IpNet> {
+    let named = spec.subnets().iter().filter(|c| c.requested_size().is_none());
+    named.chain(taken).filter_map(|c| c.subnet.parse().ok()).collect()
+}
+
 fn next_subnet(
     state: &ClusterState,
     at: ApplyContext,
     family: Family,
-    has_several: bool,
+    size: u8,
+    siblings: &[IpNet],
 ) -> Result<IpNet, Rejection> {
-    if has_several {
-        return Err(invalid("a network with several subnets must name each of them"));
-    }
-    ipam::next_subnet(state, at.now, family).ok_or_else(|| {
+    ipam::next_subnet(state, at.now, family, size, siblings).ok_or_else(|| {
         failed_precondition(format!(
             "could not find an available, non-overlapping {} address pool among the defaults to assign to the network",
             family.name()

@@ -36,7 +36,7 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
     }
     validate_options(spec)?;
     let mut named = spec.subnets().iter().filter(|config| !config.subnet.is_empty());
-    named.try_for_each(|config| validate_subnet(&config.subnet))
+    named.try_for_each(validate_subnet)
 }
 
 /// Checks that every client can parse the addresses. Tasks show them as the user wrote them.
@@ -66,16 +66,24 @@ fn validate_options(spec: &NetworkSpec) -> Result<(), Rejection> {
     }
 }
 
-fn validate_subnet(text: &str) -> Result<(), Rejection> {
+fn validate_subnet(config: &IpamConfig) -> Result<(), Rejection> {
+    let text = &config.subnet;
     let subnet = match text.parse::<IpNet>() {
         Ok(subnet) => subnet.trunc(),
         Err(_) => return Err(invalid(format!("invalid subnet {text}: not a CIDR"))),
     };
+    let size = config.requested_size();
+    let has_addresses = !(config.gateway.is_empty() && config.range.is_empty() && config.reserved.is_empty());
+    if size.is_some() && has_addresses {
+        return Err(invalid(format!(
+            "invalid subnet {subnet}: it means any subnet of this size, so it cannot have a gateway, an ip-range or auxiliary addresses"
+        )));
+    }
     let sizes = match subnet {
         IpNet::V4(_) => 8..=29,
         IpNet::V6(_) => 16..=125,
     };
-    if !sizes.contains(&subnet.prefix_len()) {
+    if size != Some(0) && !sizes.contains(&subnet.prefix_len()) {
         return Err(invalid(format!(
             "invalid subnet {subnet}: its prefix must be /{} to /{}",
             sizes.start(),
@@ -83,6 +91,7 @@ fn validate_subnet(text: &str) -> Result<(), Rejection> {
         )));
     }
     if let IpNet::V6(subnet) = subnet
+        && size.is_none()
         && !ipam::is_routable(&subnet)
     {
         return Err(invalid(format!(

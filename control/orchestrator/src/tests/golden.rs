@@ -39,6 +39,7 @@ golden!(
     lost_addresses,
     local_networks,
     subnets,
+    subnet_sizes,
     ingress_network,
     ipv6,
     own_networks,

@@ -149,7 +149,7 @@ fn changed_option(found: &docker_api::Network, request: &NetworkRequest) -> Opti
         |(key, value)| found.options.as_ref().and_then(|options| options.get(key)) == Some(value);
     let has_subnet = |requested: &IpamConfig| {
         let mut subnets = found.ipam.config.iter().flatten();
-        requested.subnet.is_empty() || subnets.any(|subnet| subnet.subnet == requested.subnet)
+        requested.subnet.is_empty() || subnets.any(|subnet| requested.is_met_by(&subnet.subnet))
     };
     let checks = [
         ("internal", found.internal == request.internal),
