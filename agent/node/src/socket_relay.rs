@@ -31,6 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_HEADER_SIZE: usize = 1 << 20;
 /// How long to wait for a refused client to close its connection.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first line of an HTTP/2 connection (RFC 9113, 3.4).
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 const AGENT_DOWN_MESSAGE: &str = "Skep is not running on this node: see systemctl status skep";
 
 /// Forwards connections to the agent, or to the Engine if the agent is down.
@@ -218,11 +220,13 @@ async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::
 }
 
 /// Adds `Connection: close`, so that the client's next request opens a new connection, which can go to the
-/// agent again. An upgraded connection (attach, exec, build) has no next request.
+/// agent again. An upgraded connection (attach, exec, build) has no next request. The start of an HTTP/2
+/// connection only looks like a request, and must not be changed.
 fn add_connection_close(request: &mut Vec<u8>) {
     let text = request.to_ascii_lowercase();
     let end_of_line = text.windows(2).position(|two| two == b"\r\n");
-    let changes_protocol = text.windows(10).any(|ten| ten == b"\r\nupgrade:");
+    let changes_protocol =
+        request.starts_with(HTTP2_PREFACE) || text.windows(10).any(|ten| ten == b"\r\nupgrade:");
     if let Some(at) = end_of_line.filter(|_| !changes_protocol) {
         let close = b"\r\nConnection: close";
         request.splice(at..at, close.iter().copied());

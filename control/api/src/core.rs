@@ -13,6 +13,7 @@ pub(crate) mod filter;
 pub(crate) mod host_ports;
 pub(crate) mod image_name;
 pub(crate) mod json;
+pub(crate) mod json_stream;
 pub(crate) mod latest_value;
 pub(crate) mod local_image;
 pub(crate) mod local_image_digest;

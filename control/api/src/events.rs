@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use skep_common::chain;
 use skep_manager::Manager;
@@ -22,6 +22,7 @@ use tokio::sync::{broadcast, mpsc};
 use crate::Api;
 use crate::core::event::{Event, changes};
 use crate::core::filter::Filters;
+use crate::core::json_stream;
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
 use crate::overlay_lookup::known_networks;
@@ -123,7 +124,10 @@ pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiR
         engine_query.set("filters", requested.encode());
     }
     call.query = engine_query.encode();
-    call.request.headers_mut().remove("accept");
+    let accept = call.request.headers().get_all(ACCEPT).iter();
+    let media_type = json_stream::negotiate(accept.filter_map(|value| value.to_str().ok()));
+    // Without this header, every Engine sends one event on each line, which `merge` needs.
+    call.request.headers_mut().remove(ACCEPT);
     let response = proxy_with_body(api, call, Vec::new()).await?;
     if response.status() != StatusCode::OK {
         return Ok(pass_stream(response));
@@ -138,10 +142,14 @@ pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiR
     parts.headers.remove(CONTENT_LENGTH);
     parts.headers.remove(hyper::header::TRANSFER_ENCODING);
     parts.headers.remove(hyper::header::CONNECTION);
-    parts
-        .headers
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(Response::from_parts(parts, channel_body(receiver)))
+    if let Some(media_type) = media_type {
+        parts
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    }
+    let body = channel_body(receiver)
+        .map_frame(move |frame| frame.map_data(|lines| json_stream::encode(media_type, lines)));
+    Ok(Response::from_parts(parts, body.boxed_unsync()))
 }
 
 async fn merge(

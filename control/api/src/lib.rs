@@ -60,10 +60,10 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::header::{HeaderValue, SERVER};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use skep_common::{chain, next_connection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
@@ -75,11 +75,11 @@ use tokio_util::task::TaskTracker;
 use context::Api;
 use dashboard_stream::shared_state::Watch;
 use events::history::EventLog;
-use io::engine::Engine;
+use io::engine::{Engine, MAX_HTTP2_HEADER_SIZE};
 use io::lingering_close::{Lingering, RefusedFlag};
 use remote_containers::{Caller, Execs};
 use resource_usage::cache::UsageCache;
-use response::{ApiResult, Body, api_error, error_response};
+use response::{ApiResult, Body, BoxError, api_error, error_response};
 
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
@@ -186,9 +186,9 @@ where
         request.extensions_mut().insert(caller.clone());
         stages.send_replace(RequestStage::Processing);
         let api = Arc::clone(&api);
-        let refused = &refused;
-        let stages = &stages;
-        let cut_off = &cut_off;
+        let refused = Arc::clone(&refused);
+        let stages = stages.clone();
+        let cut_off = cut_off.clone();
         async move {
             let response = cut_off.run_until_cancelled(handle(api, request)).await;
             let response = response.unwrap_or_else(|| {
@@ -200,11 +200,12 @@ where
             Ok::<_, Infallible>(response)
         }
     });
-    let connection = http1::Builder::new()
-        // As in Docker, idle connections stay open: clients reuse them for the next request.
-        .header_read_timeout(None)
-        .serve_connection(TokioIo::new(stream), service)
-        .with_upgrades();
+    // Like the socket of Docker 29.2 and later, this one serves both HTTP/1 and HTTP/2.
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    // As in Docker, idle connections stay open: clients reuse them for the next request.
+    builder.http1().header_read_timeout(None);
+    builder.http2().max_header_list_size(MAX_HTTP2_HEADER_SIZE);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     let stopping = async {
         shutdown.cancelled().await;
@@ -229,9 +230,9 @@ where
     }
 }
 
-fn log_connection_end(ended: Result<(), hyper::Error>) {
+fn log_connection_end(ended: Result<(), BoxError>) {
     if let Err(error) = ended {
-        tracing::debug!(error = %chain(&error), "a connection to the API ended");
+        tracing::debug!(error = %chain(&*error), "a connection to the API ended");
     }
 }
 
@@ -262,7 +263,9 @@ async fn handle(api: Arc<Api>, request: Request<Incoming>) -> Response<Body> {
     if let Ok(version) = HeaderValue::from_str(&version) {
         headers.insert("Api-Version", version);
     }
-    headers.insert("Docker-Experimental", HeaderValue::from_static("false"));
+    headers
+        .entry("docker-experimental")
+        .or_insert(HeaderValue::from_static("false"));
     headers.insert("Ostype", HeaderValue::from_static("linux"));
     headers.entry(SERVER).or_insert(HeaderValue::from_static(concat!(
         "Skep/",

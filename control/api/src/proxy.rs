@@ -4,10 +4,12 @@
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE,
+};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
-use hyper::{Request, Response, StatusCode, Uri};
+use hyper::{Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
 use skep_common::chain;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -36,6 +38,28 @@ pub async fn proxy_request(api: &Api, call: ApiRequest) -> ApiResult {
     let (request, client) = upstream_request(target, parts, body.map_err(Into::into).boxed_unsync());
     let response = api.engine.send(request).await?;
     Ok(downstream_response(api, client, response))
+}
+
+/// Whether the request is for the Engine's gRPC server, by the rule of moby daemon/command/httphandler.go.
+pub fn is_grpc(request: &Request<Incoming>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Forwards a gRPC call, such as one for BuildKit, with its streams and trailers.
+///
+/// Calls are forwarded one by one, and not as a whole connection, because the same connection may also carry
+/// requests about the swarm.
+pub async fn proxy_grpc(api: &Api, call: ApiRequest) -> ApiResult {
+    let mut request = call.request.map(|body| body.map_err(Into::into).boxed_unsync());
+    let target = Uri::builder().scheme("http").authority("docker");
+    let target = target.path_and_query(request.uri().path()).build();
+    *request.uri_mut() = target.map_err(|source| EngineError::Build {
+        path: call.path,
+        source,
+    })?;
+    Ok(stream_response(api.engine.send_http2(request).await?))
 }
 
 /// Builds the upstream request from a client's request. Also returns the client's connection, if it can be

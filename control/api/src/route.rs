@@ -13,9 +13,9 @@ use skep_model::api::net::RekeyResponse;
 use crate::core::query::{Query, decode};
 use crate::core::version;
 use crate::daemon::page_not_found;
-use crate::proxy::{ApiRequest, proxy_request};
+use crate::proxy::{ApiRequest, is_grpc, proxy_grpc, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
-use crate::response::{ApiResult, bad_request, ok, require_manager};
+use crate::response::{ApiResult, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, dns_zones, events, explain, flows,
     gateway, ingress, join_tokens, local_images, logs, metrics_switch, networks, nodes, object_import,
@@ -26,7 +26,10 @@ use crate::{
 /// Parses the request target, and calls the matching handler.
 pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiResult {
     let uri = request.uri().clone();
-    let (version, path) = version::split(uri.path()).map_err(|error| bad_request(error.to_string()))?;
+    let (version, path) = version::split(uri.path());
+    if let Some(version) = version {
+        system::check_version(api, version, is_swarm_path(path)).await?;
+    }
     let raw_query = uri.query().unwrap_or("").to_string();
     let query = Query::parse(&raw_query);
     let segments: Vec<String> = path
@@ -49,6 +52,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         remote_containers::check(api, &tunnel, method.as_str(), &segments).await?;
     }
     match (method.as_str(), segments.as_slice()) {
+        _ if is_grpc(&call.request) => proxy_grpc(api, call).await,
         ("GET" | "HEAD", ["_ping"]) => system::ping(api, &method).await,
         ("GET", ["version"]) => system::version(api).await,
         ("GET", ["info"]) => system::info(api).await,
@@ -152,7 +156,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
 
 /// Whether only Skep can serve this path, because the Docker Engine knows nothing about the swarm.
 pub fn is_swarm_path(target: &str) -> bool {
-    let path = version::split(target).map_or(target, |(_, path)| path);
+    let (_, path) = version::split(target);
     let first = path.split(['/', '?']).find(|segment| !segment.is_empty());
     let swarm_prefixes = [
         "swarm", "nodes", "services", "tasks", "secrets", "configs", "skep",
@@ -163,9 +167,7 @@ pub fn is_swarm_path(target: &str) -> bool {
 /// Whether a request changes the swarm. Requests that only concern the Engine do not count, because the
 /// Engine must be able to cancel a pull or a build when the client disconnects.
 pub fn is_mutation(method: &Method, target: &str) -> bool {
-    let Ok((_, path)) = version::split(target) else {
-        return false;
-    };
+    let (_, path) = version::split(target);
     let mut segments = path.split('/').filter(|segment| !segment.is_empty());
     let prefix = (segments.next(), segments.next());
     let affects_swarm = match prefix {

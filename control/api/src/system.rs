@@ -11,9 +11,9 @@ use skep_common::chain;
 use tokio::time::timeout;
 
 use crate::Api;
-use crate::core::version::{ApiVersion, MIN_VERSION, advertised};
-use crate::daemon::Membership;
-use crate::response::{ApiResult, full_body, json as json_response, ok, with_content_type};
+use crate::core::version::{self, ApiVersion, MAX_VERSION, MIN_VERSION, advertised};
+use crate::daemon::{ApiError, Membership};
+use crate::response::{ApiResult, bad_request, full_body, json as json_response, ok, with_content_type};
 
 /// How long `/_ping` waits for the Engine's first response. Swarm commands must work without the Engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,20 +33,33 @@ async fn refresh(api: &Api) {
     }
 }
 
+/// Refuses a version that is too old or too new. The Engine's own requests may be as new as the Engine.
+pub async fn check_version(api: &Api, version: ApiVersion, is_swarm_request: bool) -> Result<(), ApiError> {
+    let mut engine = None;
+    if version > MAX_VERSION && !is_swarm_request {
+        refresh(api).await;
+        engine = api.engine.cached_version_range().map(|range| range.newest);
+    }
+    version::check(version, engine).map_err(|error| bad_request(error.to_string()))
+}
+
 /// Serves `/_ping`, even while the Engine is down. Clients ping to negotiate the API version, and swarm
-/// requests work without the Engine.
+/// requests work without the Engine. The Engine's headers are passed on: clients choose their builder by
+/// `Builder-Version`.
 pub async fn ping(api: &Api, method: &Method) -> ApiResult {
-    refresh(api).await;
+    let ((), engine_headers) = tokio::join!(refresh(api), api.engine.ping_headers(ENGINE_TIMEOUT));
     let body = if method == Method::HEAD { "" } else { "OK" };
     let mut response = with_content_type(StatusCode::OK, "text/plain; charset=utf-8", full_body(body));
     let headers = response.headers_mut();
-
+    match engine_headers {
+        Some(engine_headers) => headers.extend(engine_headers),
+        None => drop(headers.insert("Builder-Version", HeaderValue::from_static("1"))),
+    }
     headers.insert(
         CACHE_CONTROL,
         HeaderValue::from_static("no-cache, no-store, must-revalidate"),
     );
     headers.insert(PRAGMA, HeaderValue::from_static("no-cache"));
-    headers.insert("Builder-Version", HeaderValue::from_static("1"));
     headers.insert(
         "Swarm",
         HeaderValue::from_static(swarm_header(&api.daemon.membership())),

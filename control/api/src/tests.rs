@@ -13,6 +13,7 @@ mod fuzz;
 mod golden;
 mod join_tokens;
 mod labels;
+mod protocols;
 mod remote_access;
 mod secrets_configs;
 mod shutdown;

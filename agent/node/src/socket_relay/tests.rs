@@ -51,6 +51,8 @@ async fn without_agent_only_non_swarm_requests_reach_engine() {
     );
     let upgrade = "POST /exec/1/start HTTP/1.1\r\nUpgrade: tcp\r\n\r\n";
     assert_eq!(send_request(&dir, upgrade).await, format!("engine {upgrade}"));
+    let http2 = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    assert_eq!(send_request(&dir, http2).await, format!("engine {http2}"));
     let swarm = "POST /v1.41/swarm/init HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}";
     let overlay = "POST /networks/create HTTP/1.1\r\nContent-Length: 20\r\n\r\n{\"Driver\":\"overlay\"}";
     for request in [swarm, overlay] {

@@ -5,8 +5,9 @@ use std::fmt;
 
 /// The oldest accepted version. Docker has raised its own minimum over the years, which broke tools.
 pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
-/// The newest API version whose request and response formats Skep knows.
-pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
+/// The newest API version whose request and response formats Skep knows. Requests that are not about
+/// the swarm may have any newer version that the Engine accepts.
+pub const MAX_VERSION: ApiVersion = ApiVersion::v1(55);
 /// The lowest API version that Skep advertises. Releases 29.0 to 29.2 of the docker CLI reject a server that
 /// advertises a lower API version.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
@@ -39,7 +40,7 @@ impl fmt::Display for ApiVersion {
     }
 }
 
-/// The error for an API version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The messages are from moby
+/// The error for an API version that is not accepted. The messages are from moby
 /// daemon/server/middleware/version.go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfRange {
@@ -47,30 +48,37 @@ pub enum OutOfRange {
         "client version {0} is too old. Minimum supported API version is {MIN_VERSION}, please upgrade your client to a newer version"
     )]
     TooOld(ApiVersion),
-    #[error("client version {0} is too new. Maximum supported API version is {MAX_VERSION}")]
-    TooNew(ApiVersion),
+    #[error("client version {version} is too new. Maximum supported API version is {newest}")]
+    TooNew { version: ApiVersion, newest: ApiVersion },
 }
 
 /// Splits the `/vX.Y` prefix off a path. A first segment that is not a valid version stays in the path.
-pub fn split(path: &str) -> Result<(Option<ApiVersion>, &str), OutOfRange> {
+pub fn split(path: &str) -> (Option<ApiVersion>, &str) {
     let Some(rest) = path.strip_prefix("/v") else {
-        return Ok((None, path));
+        return (None, path);
     };
     let end = rest.find('/').unwrap_or(rest.len());
     let (text, tail) = rest.split_at(end);
-    let Some(version) = ApiVersion::parse(text) else {
-        return Ok((None, path));
-    };
+    match ApiVersion::parse(text) {
+        Some(version) => (Some(version), if tail.is_empty() { "/" } else { tail }),
+        None => (None, path),
+    }
+}
+
+/// Checks a client's version. `engine` is the Engine's newest version, if the Engine serves the request.
+pub fn check(version: ApiVersion, engine: Option<ApiVersion>) -> Result<(), OutOfRange> {
+    let newest = engine.map_or(MAX_VERSION, |engine| engine.max(MAX_VERSION));
     if version < MIN_VERSION {
         return Err(OutOfRange::TooOld(version));
     }
-    if version > MAX_VERSION {
-        return Err(OutOfRange::TooNew(version));
+    if version > newest {
+        return Err(OutOfRange::TooNew { version, newest });
     }
-    Ok((Some(version), if tail.is_empty() { "/" } else { tail }))
+    Ok(())
 }
 
-/// The version that `/_ping` and `/version` report, given the Engine's newest version, if known.
+/// The version that `/_ping` and `/version` report, given the Engine's newest version, if known. It is
+/// never above [`MAX_VERSION`], because a client negotiates one version for all its requests.
 pub fn advertised(engine: Option<ApiVersion>) -> ApiVersion {
     match engine {
         Some(engine) => MAX_VERSION.min(engine).max(MIN_ADVERTISED_VERSION),
@@ -94,14 +102,20 @@ mod tests {
 
     #[test]
     fn splits_version_prefix() {
-        assert_eq!(split("/_ping"), Ok((None, "/_ping")));
-        assert_eq!(split("/v1.41/nodes/x"), Ok((Some(v("1.41")), "/nodes/x")));
-        assert_eq!(split("/volumes"), Ok((None, "/volumes")));
-        assert_eq!(split("/version"), Ok((None, "/version")));
-        assert_eq!(split("/v1.23/info"), Err(OutOfRange::TooOld(v("1.23"))));
+        assert_eq!(split("/_ping"), (None, "/_ping"));
+        assert_eq!(split("/v1.41/nodes/x"), (Some(v("1.41")), "/nodes/x"));
+        assert_eq!(split("/volumes"), (None, "/volumes"));
+        assert_eq!(split("/version"), (None, "/version"));
+    }
+
+    #[test]
+    fn accepts_the_versions_of_skep_and_of_the_engine() {
+        assert_eq!(check(v("1.23"), None), Err(OutOfRange::TooOld(v("1.23"))));
+        assert_eq!(check(v("1.55"), Some(v("1.41"))), Ok(()));
+        assert_eq!(check(v("1.60"), Some(v("1.60"))), Ok(()));
         assert_eq!(
-            split("/v1.54/info").unwrap_err().to_string(),
-            "client version 1.54 is too new. Maximum supported API version is 1.53"
+            check(v("1.56"), None).unwrap_err().to_string(),
+            "client version 1.56 is too new. Maximum supported API version is 1.55"
         );
     }
 
@@ -109,7 +123,7 @@ mod tests {
     fn advertises_and_maps_versions() {
         assert_eq!(advertised(Some(v("1.41"))), v("1.44"));
         assert_eq!(advertised(Some(v("1.47"))), v("1.47"));
-        assert_eq!(advertised(Some(v("1.60"))), v("1.53"));
+        assert_eq!(advertised(Some(v("1.60"))), v("1.55"));
         assert_eq!(advertised(None), v("1.44"));
         assert_eq!(for_engine(v("1.53"), v("1.12"), v("1.41")), v("1.41"));
         assert_eq!(for_engine(v("1.24"), v("1.40"), v("1.52")), v("1.40"));

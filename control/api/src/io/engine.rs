@@ -12,11 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::client::conn::http2;
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, DATE, HOST, HeaderMap, SERVER, TRANSFER_ENCODING,
+};
 use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use skep_common::chain;
 use skep_common::http::send_request;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
@@ -34,10 +39,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);
-/// How long a request waits for a refresh of the version before it uses the cached one.
-const VERSION_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a request waits for a refresh of the version or the ping headers before it uses the cached ones.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The max size of a buffered response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
+/// The max size of the headers or trailers of an HTTP/2 message, in bytes. It is the limit of Go's gRPC.
+/// BuildKit puts the Dockerfile and stack traces into the trailers of a failed call.
+pub const MAX_HTTP2_HEADER_SIZE: u32 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -80,6 +88,8 @@ struct VersionCache {
 pub struct Engine {
     socket: PathBuf,
     version_cache: Arc<Mutex<VersionCache>>,
+    /// The headers of the Engine's last response to `/_ping`.
+    ping_headers: Arc<Mutex<Option<HeaderMap>>>,
 }
 
 impl Engine {
@@ -87,6 +97,7 @@ impl Engine {
         Engine {
             socket,
             version_cache: Arc::default(),
+            ping_headers: Arc::default(),
         }
     }
 
@@ -94,6 +105,21 @@ impl Engine {
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
         let stream = self.connect().await?;
         send_request(stream, request).await.map_err(EngineError::Http)
+    }
+
+    /// Like [`Engine::send`], but in HTTP/2 with prior knowledge (RFC 9113, 3.3). The request's URI must be
+    /// absolute. Engines before 29.2 close such a connection.
+    pub async fn send_http2(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
+        let stream = TokioIo::new(self.connect().await?);
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.max_header_list_size(MAX_HTTP2_HEADER_SIZE);
+        let (mut sender, connection) = builder.handshake(stream).await.map_err(EngineError::Http)?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(error = %chain(&error), "an HTTP/2 connection to the Engine ended");
+            }
+        });
+        sender.send_request(request).await.map_err(EngineError::Http)
     }
 
     async fn connect(&self) -> Result<UnixStream, EngineError> {
@@ -170,6 +196,42 @@ impl Engine {
         }
     }
 
+    /// Returns the headers with which the Engine describes itself in `/_ping`. If the Engine is down or slow,
+    /// returns those of its last response. Until it has responded once, waits for at most `first_timeout`.
+    pub async fn ping_headers(&self, first_timeout: Duration) -> Option<HeaderMap> {
+        let is_cached = self.ping_headers.lock().is_some();
+        let limit = if is_cached { REFRESH_TIMEOUT } else { first_timeout };
+        match timeout(limit, self.ping()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::debug!(error = %chain(&error), "pinging the Engine"),
+            Err(_) => tracing::debug!("the Engine has not responded to a ping yet"),
+        }
+        self.ping_headers.lock().clone()
+    }
+
+    async fn ping(&self) -> Result<(), EngineError> {
+        let request = Request::get("/_ping").header(HOST, "docker").body(empty_body());
+        let request = request.map_err(|source| EngineError::Build {
+            path: "/_ping".to_string(),
+            source,
+        })?;
+        let (mut head, _) = self.send(request).await?.into_parts();
+        if head.status == StatusCode::OK {
+            for name in [
+                CONNECTION,
+                CONTENT_LENGTH,
+                CONTENT_TYPE,
+                DATE,
+                SERVER,
+                TRANSFER_ENCODING,
+            ] {
+                head.headers.remove(name);
+            }
+            *self.ping_headers.lock() = Some(head.headers);
+        }
+        Ok(())
+    }
+
     /// The Engine's cached version range. Never waits.
     pub fn cached_version_range(&self) -> Option<EngineRange> {
         self.version_cache.lock().range
@@ -188,7 +250,7 @@ impl Engine {
         self.version_cache.lock().requested_at = Some(Instant::now());
         let engine = self.clone();
         let refresh = tokio::spawn(async move { engine.fetch_version_range().await });
-        match timeout(VERSION_REFRESH_TIMEOUT, refresh).await {
+        match timeout(REFRESH_TIMEOUT, refresh).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Ok(range),
         }

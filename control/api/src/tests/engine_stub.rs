@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{HeaderMap, Request, Response, StatusCode, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -44,11 +44,12 @@ impl EngineStub {
                     let stub = stub.clone();
                     async move { Ok::<_, Infallible>(stub.handle(request).await) }
                 });
-                tokio::spawn(
-                    http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), service)
-                        .with_upgrades(),
-                );
+                tokio::spawn(async move {
+                    let builder = auto::Builder::new(TokioExecutor::new());
+                    builder
+                        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+                        .await
+                });
             }
         });
         stub
@@ -100,6 +101,9 @@ impl EngineStub {
     }
 
     async fn handle(&self, mut request: Request<Incoming>) -> Response<Body> {
+        if request.version() == Version::HTTP_2 {
+            return grpc_echo(request);
+        }
         let upgrade = request
             .headers()
             .contains_key("upgrade")
@@ -154,6 +158,21 @@ fn built_in(path: &str, label: bool, body: Bytes) -> Response<Body> {
             &json!({"Version": "20.10.24", "ApiVersion": "1.41", "MinAPIVersion": "1.12", "Components": components}),
         );
     }
+    if path.ends_with("/_ping") {
+        let mut response = reply(200, &json!("OK"));
+        for (name, value) in [
+            ("builder-version", "2"),
+            ("docker-experimental", "true"),
+            ("swarm", "inactive"),
+        ] {
+            response.headers_mut().insert(name, value.parse().unwrap());
+        }
+        return response;
+    }
+    if path.ends_with("/events") {
+        let response = Response::builder().header("Content-Type", "application/json");
+        return response.body(full_body("{\"time\":1}\n{\"time\":2}\n")).unwrap();
+    }
     if path.ends_with("/info") {
         return reply(
             200,
@@ -179,6 +198,16 @@ fn built_in(path: &str, label: bool, body: Bytes) -> Response<Body> {
         return response;
     }
     reply(404, &json!({"message": "no such thing in this test"}))
+}
+
+/// Returns each message of a gRPC call as it arrives. The trailers name the method, and are larger than
+/// hyper's default limit.
+fn grpc_echo(request: Request<Incoming>) -> Response<Body> {
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-message", request.uri().path().parse().unwrap());
+    trailers.insert("grpc-status-details-bin", "A".repeat(40_000).parse().unwrap());
+    let body = request.into_body().with_trailers(async { Some(Ok(trailers)) });
+    Response::new(body.map_err(Into::into).boxed_unsync())
 }
 
 fn reply(status: u16, value: &Value) -> Response<Body> {
