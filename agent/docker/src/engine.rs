@@ -1,5 +1,9 @@
-//! The client for the node's Docker Engine. Defines the timeouts, the API versions and the errors for an
-//! unresponsive Engine. The calls are in `engine/`, with one file for each subject.
+//! The client for the node's Docker Engine. Defines the timeouts and the errors for an unresponsive Engine.
+//! The calls are in `engine/`, with one file for each subject.
+//!
+//! Requests have no version prefix, so each Engine serves them with its newest API version. No fixed version
+//! suits all Engines: 20.10 ends at 1.41, and 29.0 starts at 1.44. A negotiated version would be refused
+//! after the Engine is replaced.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bollard::errors::Error as BollardError;
-use bollard::{ClientVersion, Docker};
+use bollard::{API_DEFAULT_VERSION, Docker};
 use skep_host::error_format::redact_passwords;
 use tokio::sync::watch;
 
@@ -35,9 +39,8 @@ pub const DRIVER: &str = "skep";
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of calls such as create and start, which involve the network driver and the disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Oldest and newest supported API versions (1.x). Engine 20.10 has 1.41.
+/// The API version (1.x) that is assumed until the Engine has reported its own. Engine 20.10 has 1.41.
 const MIN_API_MINOR: usize = 41;
-const MAX_API_MINOR: usize = 48;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -94,7 +97,8 @@ impl Engine {
         &self.socket
     }
 
-    /// The negotiated API version (1.x).
+    /// The Engine's API version (1.x), as of the last [`Engine::negotiate`]. It decides which options a
+    /// container can have.
     pub fn api_minor(&self) -> usize {
         self.api_minor.load(Ordering::Relaxed)
     }
@@ -105,16 +109,13 @@ impl Engine {
     }
 
     fn client(&self, operation: &'static str, object: &str) -> Result<Docker, EngineError> {
-        let version = ClientVersion {
-            major_version: 1,
-            minor_version: self.api_minor(),
-        };
-        // Give bollard a timeout of an hour, so that this crate's own timeouts expire first.
-        Docker::connect_with_unix(&self.socket.to_string_lossy(), 3600, &version)
+        // Give bollard a timeout of an hour, so that this crate's own timeouts expire first. bollard requires
+        // a version, but does not send it. A test checks that.
+        Docker::connect_with_unix(&self.socket.to_string_lossy(), 3600, API_DEFAULT_VERSION)
             .map_err(|source| engine_error(operation, object, source))
     }
 
-    /// Negotiates the API version. Call it whenever the Engine may have been replaced.
+    /// Reads the Engine's API version. Call it whenever the Engine may have been replaced.
     ///
     /// # Errors
     /// Returns an [`EngineError`] if the call fails. The version is then unchanged.
@@ -131,9 +132,8 @@ impl Engine {
             .api_version
             .as_deref()
             .and_then(|v| v.strip_prefix("1.")?.parse().ok());
-        let newest: usize = newest.unwrap_or(MIN_API_MINOR);
         self.api_minor
-            .store(newest.clamp(MIN_API_MINOR, MAX_API_MINOR), Ordering::Relaxed);
+            .store(newest.unwrap_or(MIN_API_MINOR), Ordering::Relaxed);
         Ok(())
     }
 }
@@ -194,8 +194,56 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
 #[cfg(test)]
 mod tests {
     use skep_host::error_format::chain;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
 
     use super::*;
+
+    /// An Engine 29.0.2 that refuses every request with a version prefix.
+    fn strict_engine(directory: &Path) -> Engine {
+        let socket = directory.join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        tokio::spawn(async move {
+            loop {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
+                while !head.ends_with("\r\n\r\n") {
+                    assert!(stream.read_line(&mut head).await.unwrap() > 0);
+                }
+                let response = match head.split(' ').nth(1).unwrap() {
+                    "/version" => "200 OK\r\n\r\n{\"ApiVersion\":\"1.52\"}",
+                    "/info" => "200 OK\r\n\r\n{\"ServerVersion\":\"29.0.2\"}",
+                    _ => "400 Bad Request\r\n\r\n{\"message\":\"unsupported version\"}",
+                };
+                stream
+                    .write_all(format!("HTTP/1.1 {response}").as_bytes())
+                    .await
+                    .unwrap();
+                stream.shutdown().await.unwrap();
+            }
+        });
+        Engine::new(socket)
+    }
+
+    #[skep_sim_kernel::test]
+    async fn requests_have_no_version_prefix() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = strict_engine(directory.path());
+        engine.negotiate().await.unwrap();
+        assert_eq!(engine.api_minor(), 52);
+        engine.info().await.unwrap();
+    }
+
+    #[skep_sim_kernel::test]
+    async fn a_crashing_engine_is_refused_with_the_remedy() {
+        let directory = tempfile::tempdir().unwrap();
+        let refused = strict_engine(directory.path()).ensure_supported().await;
+        assert_eq!(
+            refused.unwrap_err().to_string(),
+            "Docker 29.0.2 crashes with network plugins such as Skep's: 29.0.3 or later is needed. \
+             First install a newer package of docker.io or docker-ce"
+        );
+    }
 
     #[tokio::test]
     async fn errors_hide_library_messages() {

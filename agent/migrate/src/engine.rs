@@ -33,7 +33,7 @@ use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_model::recovery_requests::AddressOptions;
 
-use self::docker_daemon::{docker_swarm_dir, is_in_docker_swarm};
+use self::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
 use self::multi_host::{MigrationRecord, SshOptions};
 use self::options::{ConsentOptions, SourceOptions, UndoOptions};
 use self::swarm_dir_reader::SwarmReader;
@@ -205,6 +205,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     if is_local && old.nodes.len() == 1 {
         match downtime_probe::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
+                ensure_supported_engine().await?;
                 inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
                 say!("{}\n", pause.summary());
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
 use skep_docker::core::container::Phase;
+use skep_docker::core::engine_version::{self, Unsupported};
 use skep_docker::engine::shared_pulls::Pulls;
 use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
@@ -171,7 +172,11 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.worker.channels.reporter.set_problem(Component::Engine, None);
+                    let problem = self.engine_defect();
+                    self.worker
+                        .channels
+                        .reporter
+                        .set_problem(Component::Engine, problem);
                     let error = self.run_connected(events).await;
                     lost_at = Instant::now();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
@@ -189,6 +194,15 @@ impl Reconciler {
                 }
             }
             tokio::time::sleep(backoff.next(rand::random())).await;
+        }
+    }
+
+    /// The node's problem if its tasks would crash the Engine. The node then gets no new tasks.
+    fn engine_defect(&self) -> Option<String> {
+        let description = self.worker.channels.description.borrow();
+        match engine_version::check(&description.as_ref()?.engine_version) {
+            Err(defect @ Unsupported::Crashes(_)) => Some(defect.to_string()),
+            Ok(()) | Err(Unsupported::TooOld(_)) => None,
         }
     }
 

@@ -4,11 +4,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use bollard::models::{GenericResourcesInner, LocalNodeState, PluginsInfo};
 use bollard::query_parameters::{ListServicesOptions, ListVolumesOptionsBuilder};
 use skep_model::{GenericResource, NodeDescription, Platform};
 
 use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, with_timeout};
+use crate::core::engine_version;
 use crate::core::userns_remap::UsernsRemap;
 
 /// The parts of `/info` that the agent uses.
@@ -71,6 +73,15 @@ impl Engine {
             limits_memory: info.memory_limit.unwrap_or(true),
             description,
         })
+    }
+
+    /// Checks that Skep works with the Engine's release.
+    ///
+    /// # Errors
+    /// It does not, or the Engine does not respond.
+    pub async fn ensure_supported(&self) -> anyhow::Result<()> {
+        let checked = engine_version::check(&self.info().await?.description.engine_version);
+        checked.map_err(|unsupported| anyhow!("{unsupported}. First {}", engine_version::REMEDY))
     }
 
     /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads a plugin

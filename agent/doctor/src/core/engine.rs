@@ -1,12 +1,11 @@
-//! Finds problems with a host's Docker Engine. The Engine may be missing, too old, in Swarm mode or unable to
-//! start. Other checks cover its socket, its storage driver, `live-restore` and support for memory limits.
+//! Finds problems with a host's Docker Engine. The Engine may be missing, unsupported, in Swarm mode or unable
+//! to start. Other checks cover its socket, its storage driver, `live-restore` and support for memory limits.
 
+use skep_docker::core::engine_version;
 use skep_docker::engine::EngineInfo;
 use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use skep_model::api::finding::Finding;
 
-/// The oldest version that Skep works with.
-const MIN_VERSION: (u32, u32) = (20, 10);
 const INSTALL_REMEDY: &str = "install the Docker Engine, for example: apt install docker.io";
 
 /// The state of Docker's systemd unit, which explains why the Engine does not respond.
@@ -53,16 +52,9 @@ pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Findi
 /// Checks the Engine's version and settings. `is_pre_install` is true if Skep is not installed yet.
 pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
-    let version = &info.description.engine_version;
-    if parse_version(version).is_some_and(|version| version < MIN_VERSION) {
-        found.push(Finding::error(
-            "docker-version",
-            format!(
-                "Docker {version} is too old: {}.{} or later is needed",
-                MIN_VERSION.0, MIN_VERSION.1
-            ),
-            "install a newer package of docker.io or docker-ce",
-        ));
+    if let Err(unsupported) = engine_version::check(&info.description.engine_version) {
+        let text = unsupported.to_string();
+        found.push(Finding::error("docker-version", text, engine_version::REMEDY));
     }
     if info.swarm_active {
         found.push(Finding::error(
@@ -96,13 +88,6 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     found
 }
 
-/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Returns `None` for any other
-/// format, which release builds do not use.
-fn parse_version(version: &str) -> Option<(u32, u32)> {
-    let mut parts = version.split('.');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use skep_model::NodeDescription;
@@ -124,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_engine_is_refused() {
+    fn an_old_or_crashing_engine_is_refused() {
         let ids = |version| {
             check(&info(version), false)
                 .into_iter()
@@ -132,6 +117,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(ids("19.03.15"), ["docker-version"]);
+        assert_eq!(ids("29.0.2"), ["docker-version"]);
         for supported in ["20.10.24+dfsg1", "29.1.2", "library-import"] {
             assert!(ids(supported).is_empty(), "{supported}");
         }

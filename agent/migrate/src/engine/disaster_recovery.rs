@@ -14,7 +14,7 @@ use skep_host::io::system::hostname;
 use skep_host::say;
 
 use super::agent_api::{self, is_member, leave_skep, start_in_skep};
-use super::docker_daemon::{docker_swarm_dir, is_in_docker_swarm};
+use super::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
 use super::multi_host::MigrationRecord;
@@ -71,6 +71,7 @@ pub async fn rescue(
         "this host is still in a Docker swarm. Copy that directory to a safe place, run `skep migrate leave` and \
          `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
     );
+    ensure_supported_engine().await?;
     let mut reader = SwarmReader::new(source).await?;
     let old = reader.read(&swarm_dir)?;
     let local_node = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);

@@ -35,6 +35,11 @@ async fn remember_data_root() -> anyhow::Result<()> {
         .with_context(|| format!("write {DATA_ROOT_FILE}"))
 }
 
+/// Fails if Skep does not work with this host's Docker Engine, which must be running.
+pub async fn ensure_supported_engine() -> anyhow::Result<()> {
+    Engine::new(engine_socket(None)).ensure_supported().await
+}
+
 /// Whether an Engine with this `swarm` directory starts in Swarm mode.
 pub fn is_in_docker_swarm(swarm_dir: &Path) -> bool {
     swarm_dir.join("docker-state.json").exists()

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use super::agent_api::{self, agent_info, is_member, skep_state, start_in_skep};
 use super::docker_daemon::{
-    docker_swarm_dir, ensure_no_saved_swarm_dir, is_in_docker_swarm, rename, saved_swarm_dir, start_docker,
-    start_standalone_containers, stop_docker,
+    docker_swarm_dir, ensure_no_saved_swarm_dir, ensure_supported_engine, is_in_docker_swarm, rename,
+    saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
 use super::encrypted_state::SealedState;
 use super::options::ConsentOptions;
@@ -87,6 +87,7 @@ pub async fn run(
     if is_in_docker {
         // An earlier attempt may have stopped Docker.
         start_docker().await?;
+        ensure_supported_engine().await?;
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
         let pause = estimate.insert(downtime_probe::estimate_in_place(&translated.backup.state).await?);
         say!("{}\n", pause.summary());

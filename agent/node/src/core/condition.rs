@@ -19,7 +19,7 @@ pub enum Component {
     Storage,
     /// The network does not come up.
     NetworkStart,
-    /// The Docker Engine does not respond.
+    /// The Docker Engine does not respond, or is a release that tasks would crash.
     Engine,
     /// The network is up, but its containers do not reach those of other nodes.
     Outage,

@@ -250,6 +250,19 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_crashing_engine_is_a_node_problem_until_it_is_upgraded() {
+    let node = Node::start(&[]);
+    node.engine.script().release = "29.0.2";
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    let problem = node.channels.problem(Component::Engine).unwrap();
+    assert!(problem.starts_with("Docker 29.0.2 crashes"), "{problem}");
+    node.engine.script().release = "29.0.3";
+    node.engine.script().followers.clear();
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    assert_eq!(node.channels.problem(Component::Engine), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn backoff_is_removed_with_its_task() {
     let node = Node::start(&[]);
     node.assign("stays", Assigned, None);

@@ -30,8 +30,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, VERSION};
 use crate::engine::agent_api::{self, agent_info, skep_state, start_in_skep};
 use crate::engine::docker_daemon::{
-    docker_swarm_dir, ensure_no_saved_swarm_dir, is_in_docker_swarm, rename, restore_swarm_dir,
-    saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
+    docker_swarm_dir, ensure_no_saved_swarm_dir, ensure_supported_engine, is_in_docker_swarm, rename,
+    restore_swarm_dir, saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
 use crate::engine::engine_api::EngineApi;
 use crate::engine::host_firewall::host_rules;
@@ -189,6 +189,7 @@ fn has_manager_certificate(swarm_dir: &Path) -> anyhow::Result<bool> {
 
 async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
     ensure_no_saved_swarm_dir(swarm_dir)?;
+    ensure_supported_engine().await?;
     let data_path = addresses(swarm_dir, address)?
         .data_path
         .parse()

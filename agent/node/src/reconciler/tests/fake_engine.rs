@@ -67,6 +67,8 @@ pub struct Script {
     pub followers: Vec<mpsc::UnboundedSender<Value>>,
     /// All calls fail.
     pub is_down: bool,
+    /// The release that `/info` reports.
+    pub release: &'static str,
 }
 
 #[derive(Clone, Default)]
@@ -149,6 +151,7 @@ impl Script {
         Some(match path {
             _ if self.is_down => reply(503, json!({"message": "shutting down"})),
             ["version"] => reply(200, json!({"ApiVersion": "1.41"})),
+            ["info"] => reply(200, json!({"ServerVersion": self.release})),
             ["events"] => self.event_stream(),
             ["images", "json"] => reply(200, json!([])),
             ["images", MISSING_IMAGE, "json"] => reply(404, json!({"message": "No such image"})),
