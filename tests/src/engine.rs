@@ -28,6 +28,9 @@ pub enum Engine {
     System,
     /// The dockerd of Debian testing with the containerd image store.
     Newest,
+    /// The closest to Docker 29 that Debian and conda-forge offer: the docker CLI 29, and [`Self::Newest`]
+    /// with nftables and with the oldest API version of 29.0. This dockerd writes no rules for its bridges.
+    Docker29,
 }
 
 impl Engine {
@@ -45,6 +48,26 @@ impl Engine {
         match self {
             Self::System => "system",
             Self::Newest => "newest",
+            Self::Docker29 => "docker29",
+        }
+    }
+
+    /// Returns the docker CLI with which tests drive this Engine's nodes.
+    pub fn cli(self) -> PathBuf {
+        match self {
+            Self::System | Self::Newest => "docker".into(),
+            Self::Docker29 => target_dir().join("docker-cli/bin/docker"),
+        }
+    }
+
+    /// Returns dockerd's environment variables. Engine 28 has these settings nowhere else.
+    pub(crate) fn environment(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::System | Self::Newest => &[],
+            Self::Docker29 => &[
+                ("DOCKER_MIN_API_VERSION", "1.44"),
+                ("DOCKER_FIREWALL_BACKEND", "nftables"),
+            ],
         }
     }
 
@@ -61,17 +84,23 @@ impl Engine {
         Ok(format!("{}:{path}", programs_dir().canonicalize()?.display()))
     }
 
-    /// Selects the image store in `daemon.json`.
+    /// Selects the image store and the firewall backend in `daemon.json`.
     pub(crate) fn configure(self, daemon: &mut Value) {
         daemon["storage-driver"] = json!(self.storage_driver());
-        daemon["features"] = json!({"containerd-snapshotter": self == Self::Newest});
+        // From 29.5 on, containers get time namespaces by default, which the runc of Debian 12 lacks.
+        daemon["features"] =
+            json!({"containerd-snapshotter": self != Self::System, "time-namespaces": false});
+        if self == Self::Docker29 {
+            daemon["iptables"] = json!(false);
+            daemon["ip6tables"] = json!(false);
+        }
     }
 
     /// The two image stores have different names for the same file system.
     fn storage_driver(self) -> &'static str {
         match self {
             Self::System => "overlay2",
-            Self::Newest => "overlayfs",
+            Self::Newest | Self::Docker29 => "overlayfs",
         }
     }
 
@@ -104,7 +133,7 @@ impl Engine {
     pub(crate) fn image_store(self) -> &'static str {
         match self {
             Self::System => "classic",
-            Self::Newest => "containerd",
+            Self::Newest | Self::Docker29 => "containerd",
         }
     }
 }

@@ -461,6 +461,7 @@ impl Node {
             .args(&arguments[1..])
             .env_remove("DOCKER_HOST")
             .env("PATH", self.settings.engine.search_path()?)
+            .envs(self.settings.engine.environment().iter().copied())
             .env("RUST_BACKTRACE", "1")
             .env("RUST_LIB_BACKTRACE", "0");
         command.env(

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use super::{COMMAND_TIMEOUT, Node};
 use crate::client::Background;
 use crate::command::{self, Output};
+use crate::engine::Engine;
 
 impl Node {
     /// Runs the stock docker CLI against this node's agent. A non-zero exit code is not an error.
@@ -23,17 +24,20 @@ impl Node {
 
     /// The command that [`Self::docker`] runs.
     pub fn docker_command(&self, arguments: &[&str]) -> Command {
-        docker_cli(&self.docker_host(), arguments)
+        docker_cli(self.settings.engine, &self.docker_host(), arguments)
     }
 
     /// Like [`Self::docker_command`], but bypasses the agent, which may stop meanwhile.
     pub fn engine_command(&self, arguments: &[&str]) -> Command {
-        docker_cli(&self.engine_host(), arguments)
+        docker_cli(self.settings.engine, &self.engine_host(), arguments)
     }
 
     /// Runs the docker CLI directly against the node's Engine.
     pub fn engine(&self, arguments: &[&str]) -> Result<Output> {
-        command::run(&mut docker_cli(&self.engine_host(), arguments), COMMAND_TIMEOUT)
+        command::run(
+            &mut docker_cli(self.settings.engine, &self.engine_host(), arguments),
+            COMMAND_TIMEOUT,
+        )
     }
 
     /// Runs `skep` on the node, and returns its standard output. Fails if the command failed.
@@ -98,9 +102,9 @@ impl Node {
     }
 }
 
-/// The machine's docker CLI with none of the user's own settings.
-fn docker_cli(host: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new("docker");
+/// The Engine's docker CLI with none of the user's own settings.
+fn docker_cli(engine: Engine, host: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(engine.cli());
     command.args(["-H", host]).args(arguments);
     for variable in [
         "DOCKER_HOST",

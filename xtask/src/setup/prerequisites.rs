@@ -230,6 +230,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: || has_compose() || !in_path("micromamba"),
     },
     Prerequisite {
+        purpose: Purpose::Tests,
+        name: "the docker CLI 29",
+        reason: "parses responses more strictly than older versions",
+        source: Source::Custom("micromamba, a few seconds", install_docker_cli),
+        is_installed: || engine::Engine::Docker29.cli().exists() || !in_path("micromamba"),
+    },
+    Prerequisite {
         purpose: Purpose::Benches,
         name: "bpftool",
         reason: "reads the run times of the eBPF programs",

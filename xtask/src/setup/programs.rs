@@ -14,6 +14,7 @@ use crate::step;
 const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 const COMPOSE: &str = "docker-compose=5.5";
+const DOCKER_CLI: &str = "docker-cli=29";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
 pub const CARGO_DENY: LintTool = LintTool {
@@ -123,6 +124,13 @@ pub fn install_compose() -> Result<()> {
 
 pub fn has_compose() -> bool {
     target_dir().join("compose/cli-plugins/docker-compose").exists()
+}
+
+pub fn install_docker_cli() -> Result<()> {
+    step::run_quiet(
+        "download the docker CLI",
+        &mut conda_forge("docker-cli", DOCKER_CLI),
+    )
 }
 
 /// The command that installs a package into this directory of `target/`.

@@ -145,7 +145,11 @@ impl Layer {
                 Job::Isolated(&["wireguard", "acme", "absent", "folders", "simulation"]),
                 Job::Suite("network"),
             ],
-            Layer::Cluster => &[Job::Suite("cluster"), Job::Suite("harness")],
+            Layer::Cluster => &[
+                Job::Suite("cluster"),
+                Job::Suite("harness"),
+                Job::Suite("docker29"),
+            ],
             Layer::Swarm => &[Job::Suite("swarm")],
             Layer::Web => &[Job::Suite("web")],
             Layer::Topologies => &[Job::Suite("topologies")],
