@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_orchestrator::docker_socket::Sockets;
+use skep_model::docker_socket::Sockets;
 
 /// Where `docker` looks for the Engine.
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";

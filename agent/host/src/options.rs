@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use skep_ebpf_loader::Hook;
-use skep_orchestrator::feature_level;
+use skep_model::feature_level;
 
 use crate::logging::LogOptions;
 use crate::setting::Setting;

@@ -15,7 +15,7 @@ use skep_gateway::feed::{ExposedService, Feed};
 use skep_host::error_format::chain;
 use skep_manager::Identity;
 use skep_model::Assignments;
-use skep_orchestrator::network::dns_zones::ZoneServerStatus;
+use skep_model::api::dns::ZoneServerStatus;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 

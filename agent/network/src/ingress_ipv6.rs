@@ -9,7 +9,7 @@ use std::time::Duration;
 use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 use skep_model::Assignments;
-use skep_orchestrator::network::ingress_ipv6::derive;
+use skep_model::ingress_ipv6::derive;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;

@@ -47,8 +47,8 @@ use std::time::Duration;
 
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
 use skep_failover::{LeaseStatus, Probe};
+use skep_model::api::dns::ZoneServerStatus;
 use skep_model::{Address, Flow, PolicyViolation};
-use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;

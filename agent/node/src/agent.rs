@@ -317,7 +317,7 @@ fn bind(path: &Path) -> anyhow::Result<UnixListener> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, FromArgMatches};
-    use skep_orchestrator::feature_level;
+    use skep_model::feature_level;
 
     use super::*;
 

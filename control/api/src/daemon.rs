@@ -9,17 +9,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use skep_manager::{Manager, UnlockKey};
 use skep_model::api::alerts::AlertTest;
+use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::status::Status;
 use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
+use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
     Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, NetworkAssignment, NetworkId,
     NodeId, NodeUsageStats,
 };
-use skep_orchestrator::docker_socket::Sockets;
-use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 

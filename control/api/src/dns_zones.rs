@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
+use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer, ZoneServerStatus};
 use skep_model::{Node, NodeId};
 use skep_orchestrator::network::dns_zones::{
-    LABEL, ZoneServerStatus, add_zone, parse, port_conflict_for_zone, remove_zone, zones,
+    LABEL, add_zone, parse, port_conflict_for_zone, remove_zone, zones,
 };
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::timeout;

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use skep_model::api::gateway::{BackendInfo, ExposedServiceInfo, GatewayInfo, HostInfo};
+use skep_model::gateway::no_network_error;
 use skep_model::{ExposedServiceAssignment, HostResolution, ServiceSpec, Task, v4};
-use skep_orchestrator::gateway::{no_network_error, routes};
+use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::{ClusterState, serves};
 
 use crate::Api;

@@ -95,7 +95,7 @@ pub async fn allowed(api: &Api) -> ApiResult {
 
 fn format_networks(networks: &[IpNet]) -> Vec<String> {
     match networks {
-        [] => vec![allow_list::ALL.to_string()],
+        [] => vec![skep_model::allow_list::ALL.to_string()],
         _ => networks.iter().map(ToString::to_string).collect(),
     }
 }
@@ -104,9 +104,9 @@ fn format_networks(networks: &[IpNet]) -> Vec<String> {
 /// the docker CLI cannot set. Responds like `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     let body: SetAllowList = read_skep_json(body).await?;
-    let networks = allow_list::parse(&body.allow).map_err(bad_request)?;
+    let networks = skep_model::allow_list::parse(&body.allow).map_err(bad_request)?;
     let value = (!networks.is_empty()).then(|| format_networks(&networks).join(","));
-    set_label(api, allow_list::LABEL, value).await?;
+    set_label(api, skep_model::allow_list::LABEL, value).await?;
     allowed(api).await
 }
 
@@ -134,6 +134,11 @@ pub async fn ipv6(api: &Api) -> ApiResult {
 /// `GET`.
 pub async fn set_ipv6(api: &Api, body: Incoming) -> ApiResult {
     let body: SetIpv6 = read_skep_json(body).await?;
-    set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;
+    set_label(
+        api,
+        skep_model::ingress_ipv6::LABEL,
+        Some(body.enabled.to_string()),
+    )
+    .await?;
     ipv6(api).await
 }

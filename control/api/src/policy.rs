@@ -28,7 +28,9 @@ pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
         for proxy in &mut isolation.proxies {
             *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }
-        if let Some(current) = policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies) {
+        if let Some(current) =
+            skep_model::policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies)
+        {
             isolation.proxies = current.proxies;
         }
     }

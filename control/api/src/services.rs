@@ -9,8 +9,10 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use skep_manager::Manager;
 use skep_model::id::object_id;
-use skep_model::{Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService};
-use skep_orchestrator::network::{allow_list, dns_zones};
+use skep_model::{
+    Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService, allow_list,
+};
+use skep_orchestrator::network::dns_zones;
 use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::swarm_summary::ServiceStatus;

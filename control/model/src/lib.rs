@@ -3,26 +3,38 @@
 //! The rest of the managers' state is in `object/`. `command/` has the changes to that state, and
 //! `assignment/` has what managers send to nodes.
 //!
+//! The crate also has the rules that both managers and nodes apply, such as the syntax of the labels in
+//! [`allow_list`], [`policy_rules`] and [`device_label`].
+//!
 //! Field tags are part of the disk and wire formats. A new field gets a new tag, and no tag is reused. A spec
 //! that users write uses the same type for storage and for the API's JSON ([`json`]).
 
 pub mod address;
+pub mod allow_list;
 pub mod api;
 pub mod assignment;
 pub mod certificate_claims;
 pub mod cloud_provider;
 pub mod cluster_spec;
 pub mod command;
+pub mod connectivity;
+pub mod container_routers;
 pub mod container_spec;
 mod copy_on_write;
 pub mod cron;
 pub mod deny_list;
 pub mod desired_state;
+pub mod device_label;
+pub mod docker_socket;
 pub mod duration;
+pub mod feature_level;
 pub mod floating_ip;
 pub mod flow;
+pub mod gateway;
 pub mod id;
 pub mod imported_service;
+pub mod ingress_ipv6;
+pub mod ip_networks;
 pub mod join_token;
 pub mod json;
 pub mod local_image;
@@ -31,6 +43,7 @@ pub mod netip;
 pub mod network_spec;
 pub mod object;
 pub mod policy;
+pub mod policy_rules;
 pub mod predefined_networks;
 pub mod probe_key;
 pub mod prost_shim;

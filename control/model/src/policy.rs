@@ -5,6 +5,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
+use crate::json::Labels;
 use crate::spec::PortConfig;
 use crate::{NetworkId, ServiceId};
 
@@ -12,6 +13,15 @@ use crate::{NetworkId, ServiceId};
 pub const INGRESS_LABEL: &str = "skep.network.from";
 /// The service label that lists where the service may connect outside its networks.
 pub const EGRESS_LABEL: &str = "skep.network.out";
+/// The service label that enables audit mode: violations of the service's rules are reported, but not
+/// blocked.
+pub const AUDIT_LABEL: &str = "skep.network.audit";
+/// The network label that isolates the stacks on the network: `on` or `audit`.
+pub const ISOLATE_LABEL: &str = "skep.network.isolate";
+/// The network label that lists the services which are exempt from isolation.
+pub const PROXY_LABEL: &str = "skep.network.proxy";
+const ON: &str = "on";
+const AUDIT: &str = "audit";
 
 /// The service or plain container that owns an endpoint, and its rules.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -93,4 +103,29 @@ pub struct PolicyViolation {
     /// Whether the packets were forwarded, because the rule is in audit mode.
     pub is_audited: bool,
     pub packets: u64,
+}
+
+/// Reads the isolation from a network's labels.
+pub fn isolation(labels: &Labels) -> Option<NetworkIsolation> {
+    let mode = labels.get(ISOLATE_LABEL).filter(|mode| *mode != "off")?;
+    let proxies = labels
+        .get(PROXY_LABEL)
+        .into_iter()
+        .flat_map(|names| names.split(','));
+    Some(NetworkIsolation {
+        proxies: proxies.map(|name| name.trim().to_string()).collect(),
+        audit: mode == AUDIT,
+    })
+}
+
+/// Writes the isolation to a network's labels.
+pub fn set_isolation(labels: &mut Labels, isolation: Option<&NetworkIsolation>) {
+    labels.remove(ISOLATE_LABEL);
+    labels.remove(PROXY_LABEL);
+    let Some(isolation) = isolation else { return };
+    let mode = if isolation.audit { AUDIT } else { ON };
+    labels.insert(ISOLATE_LABEL.to_string(), mode.to_string());
+    if !isolation.proxies.is_empty() {
+        labels.insert(PROXY_LABEL.to_string(), isolation.proxies.join(","));
+    }
 }

@@ -288,7 +288,7 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
         Some(PublishedTask {
             task_id: task.id.clone(),
             addresses: match has_ipv6 {
-                true => ingress_ipv6::dual_stack(&attachment.addresses),
+                true => skep_model::ingress_ipv6::dual_stack(&attachment.addresses),
                 false => attachment.addresses.clone(),
             },
             node_index: node_index(state, &task.node_id),

@@ -9,16 +9,12 @@
 //! Once every node supports the next level, [`RaiseLevel`] raises the level. This happens at the operator's
 //! command, or else after a week. Until the level rises, every node can go back to the previous version.
 
+use skep_model::feature_level::TEST_ONLY;
 use skep_model::*;
 
 use crate::errors::failed_precondition;
 use crate::state::{ClusterState, node_name};
 
-/// The newest level that this version supports. A new swarm starts at this level.
-pub const LATEST: u32 = 1;
-/// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
-/// option `--newest-level`.
-pub const TEST_ONLY: u32 = LATEST + 1;
 /// A network name that only the level [`TEST_ONLY`] allows. This is that level's only feature.
 pub const TEST_ONLY_NETWORK: &str = "skep-test-only-feature";
 /// The level rises automatically once all nodes have supported the next level for this long.

@@ -12,16 +12,13 @@ pub(super) mod name_bindings;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+use skep_model::gateway::IMAGE;
 use skep_model::*;
 
 use super::state::*;
 use host_names::HostIndex;
 pub use host_names::stack_of;
 
-/// The gateway's image. The service that uses this image is the gateway. Nodes build the image themselves.
-pub const IMAGE: &str = "skep-own:gateway";
-/// The name of the gateway's service.
-pub const NAME: &str = "skep-gateway";
 /// A label of the gateway service that says whether Traefik labels need `traefik.enable=true`. If it is
 /// false, the gateway serves any service with router labels. The default is true, so removing the label
 /// exposes no service.
@@ -131,11 +128,6 @@ pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a
         hint.is_some_and(|hint| name == hint || *name == format!("{stack}_{hint}"))
     };
     networks.iter().find(matches_hint).or(networks.first()).copied()
-}
-
-/// The error text for a service that has a route but is on no overlay network.
-pub fn no_network_error(service: &str) -> String {
-    format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
 /// The networks that gateway tasks must join to reach their backends. Backends include authentication

@@ -8,9 +8,9 @@ use skep_model::*;
 use crate::gateway::{self, name_bindings};
 use crate::indexed_table::{By, Indexed};
 use crate::network::policy;
+use crate::placement_labels;
 use crate::state::{has_ended, networks_of, should_run};
 use crate::volume_data::local_volumes::is_live;
-use crate::{placement_labels, secret_config};
 
 type Key<'a> = (By, Cow<'a, str>);
 
@@ -40,7 +40,9 @@ impl Indexed for Task {
                     .map(|network| key(By::Network, &network.network_id)),
             );
             keys.extend(
-                secret_config::references(&self.spec.container)
+                self.spec
+                    .container
+                    .references()
                     .map(|(_, used)| key(By::SecretOrConfig, &used.id)),
             );
         }
@@ -90,7 +92,7 @@ impl Indexed for Network {
             .into_iter()
             .chain(mark(
                 By::Policy,
-                self.spec.labels.contains_key(policy::ISOLATE_LABEL),
+                self.spec.labels.contains_key(skep_model::policy::ISOLATE_LABEL),
             ))
             .chain([name_key(&self.spec.name), (By::Vni, self.vni.to_string().into())])
             .collect()

@@ -4,8 +4,6 @@
 //! such a label when a user adds it. A label that is already stored, for example after a migration, only
 //! causes warnings.
 
-mod ip_networks;
-pub mod policy_rules;
 mod scope;
 mod table;
 #[cfg(test)]
@@ -17,8 +15,6 @@ use strsim::osa_distance;
 
 use crate::gateway::{is_gateway, starts_with_ignore_case};
 use crate::state::{ClusterState, node_name};
-pub(crate) use ip_networks::parse_network;
-pub use ip_networks::parse_networks;
 pub use scope::Scope;
 pub use table::{LABELS, Label};
 

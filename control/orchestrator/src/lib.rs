@@ -8,7 +8,7 @@
 //! 3. [`plan`] creates, schedules, updates, restarts and removes tasks.
 //! 4. [`assign`] selects the assignments of each node.
 //!
-//! The rules of individual features are in [`network`], [`gateway`], [`volume`], [`cron`] and [`template`].
+//! The rules of individual features are in [`network`], [`gateway`], [`volume`] and [`cron`].
 //! [`health`] has the health rules of `skep status`, and [`explain`] says why a task waits or failed.
 
 pub mod abandoned_joins;
@@ -24,8 +24,6 @@ pub mod cron;
 pub mod cron_schedule;
 pub mod dashboard_settings;
 pub mod describe_change;
-pub mod device_label;
-pub mod docker_socket;
 pub mod duration_format;
 pub mod errors;
 pub mod explain;
@@ -58,7 +56,6 @@ mod subnet_cache;
 pub mod swarm_summary;
 pub mod task_diff;
 pub mod task_failures;
-pub mod template;
 pub mod trusted_roots;
 pub mod unmigrated_nodes;
 mod update_settings;

@@ -4,9 +4,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
+use skep_model::allow_list;
 use skep_model::*;
 
-use crate::network::allow_list;
 use crate::state::ClusterState;
 
 /// The swarm labels for the listen address of the metrics, and for the networks that may read them.

@@ -45,16 +45,7 @@ pub fn stays_with_data(service: &Service) -> bool {
 /// volume with driver options does not count, because its data is elsewhere, such as on an NFS export or a
 /// device. An anonymous volume does not count either, because it is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
-    task.container.mounts.iter().any(is_local_volume)
-}
-
-/// Whether the mount is a named volume whose data exists only on the task's node.
-pub fn is_local_volume(mount: &Mount) -> bool {
-    let driver = &mount.volume.driver;
-    mount.kind() == MountKind::Volume
-        && !mount.source.is_empty()
-        && matches!(driver.name.as_str(), "" | "local")
-        && driver.options.is_empty()
+    task.container.mounts.iter().any(Mount::is_local_volume)
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ pub fn check_replaceable(kind: SecretOrConfigKind, spec: &SecretOrConfigSpec) ->
 /// manager/controlapi/service.go `validateSecretRefsSpec`).
 pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
     let mut targets: BTreeMap<(SecretOrConfigKind, &str), &str> = BTreeMap::new();
-    for (kind, reference) in references(spec) {
+    for (kind, reference) in spec.references() {
         let kind_name = kind.as_str();
         if reference.id.is_empty() || reference.name.is_empty() {
             return Err(invalid(format!("malformed {kind_name} reference")));
@@ -105,13 +105,6 @@ pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub fn references(
-    spec: &ContainerSpec,
-) -> impl Iterator<Item = (SecretOrConfigKind, &SecretOrConfigReference)> {
-    let secrets = spec.secrets.iter().map(|r| (SecretOrConfigKind::Secret, r));
-    secrets.chain(spec.configs.iter().map(|r| (SecretOrConfigKind::Config, r)))
-}
-
 /// Checks that each referenced secret and config exists and has the expected name (swarmkit
 /// manager/controlapi/service.go `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
@@ -120,7 +113,8 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
             let found = state.secrets_or_configs(kind).get(&r.id);
             found.is_some_and(|object| object.spec.name == r.name)
         };
-        let missing: Vec<&str> = references(spec)
+        let missing: Vec<&str> = spec
+            .references()
             .filter(|(k, r)| *k == kind && !exists(r))
             .map(|(_, r)| r.name.as_str())
             .collect();
@@ -136,7 +130,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
 /// The secrets and configs that a node needs for a task. Leaves out any that were removed or revoked after
 /// the task was created.
 pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = SecretOrConfigAssignment> {
-    references(&task.spec.container).filter_map(|(kind, reference)| {
+    task.spec.container.references().filter_map(|(kind, reference)| {
         let object = state.secrets_or_configs(kind).get(&reference.id)?;
         let templating = object.spec.templating.as_ref();
         Some(SecretOrConfigAssignment {

@@ -216,7 +216,7 @@ fn node(id: &str, hostname: &str, address: &str) -> Node {
         description: Some(description(hostname)),
         state: NodeState::Ready as i32,
         had_session: true,
-        max_level: feature_level::LATEST,
+        max_level: skep_model::feature_level::LATEST,
         ..Node::default()
     }
 }
@@ -259,7 +259,7 @@ fn first_changes() -> Vec<Change> {
     manager.manager_address = "192.0.2.1:2377".to_string();
     let cluster = Cluster {
         id: "cluster".into(),
-        level: feature_level::LATEST,
+        level: skep_model::feature_level::LATEST,
         mesh_seed: 7,
         ..Cluster::default()
     };

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use serde_json::Value;
 use skep_api::*;
 use skep_manager::*;
+use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, AttachmentId, Flow, NetworkId};
-use skep_orchestrator::docker_socket::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 

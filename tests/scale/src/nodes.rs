@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use skep_manager::*;
+use skep_model::feature_level;
 use skep_model::*;
-use skep_orchestrator::feature_level;
 use tokio::sync::watch;
 
 use crate::child::Parent;

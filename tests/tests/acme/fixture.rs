@@ -14,9 +14,9 @@ use skep_manager::{
     SessionEvent, init, start_session,
 };
 use skep_model::desired_state::DesiredState;
+use skep_model::feature_level;
+use skep_model::gateway::IMAGE;
 use skep_model::*;
-use skep_orchestrator::feature_level;
-use skep_orchestrator::gateway::IMAGE;
 use skep_orchestrator::state::ClusterState;
 use skep_tests::AcmeServer;
 use skep_tests::acme::AcmeEndpoints;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skep_api::Membership;
 use skep_model::NodeId;
-use skep_orchestrator::feature_level::TEST_ONLY;
+use skep_model::feature_level::TEST_ONLY;
 use tokio::time::sleep;
 
 use crate::checks;

@@ -8,7 +8,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use parking_lot::Mutex;
 use serde_json::Value;
-use skep_orchestrator::feature_level::LATEST;
+use skep_model::feature_level::LATEST;
 use skep_sim::SeededRng;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};

@@ -17,8 +17,9 @@ use skep_gateway::feed::Labels;
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
+use skep_model::gateway::{IMAGE, NAME};
 use skep_model::{Availability, NodeId};
-use skep_orchestrator::gateway::{IMAGE, NAME, STRICT_LABEL};
+use skep_orchestrator::gateway::STRICT_LABEL;
 use tokio::time::{Instant, sleep};
 
 use certificate::CertificateCommand;

@@ -7,7 +7,7 @@ use skep_client::output::Format;
 use skep_host::say;
 use skep_model::NetworkIsolation;
 use skep_model::api::policy::{PolicyList, SetIsolation};
-use skep_orchestrator::network::policy::ISOLATE_LABEL;
+use skep_model::policy::ISOLATE_LABEL;
 
 use super::tables::table;
 

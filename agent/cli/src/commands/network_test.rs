@@ -20,8 +20,7 @@ use skep_client::get;
 use skep_client::json_accessors::{list, text};
 use skep_docker::engine::builtin_images;
 use skep_host::{say, say_error};
-use skep_model::{Availability, NodeId};
-use skep_orchestrator::network::ingress_ipv6;
+use skep_model::{Availability, NodeId, ingress_ipv6};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 

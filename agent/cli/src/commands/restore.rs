@@ -9,9 +9,9 @@ use skep_client::prompt::prompt_hidden;
 use skep_client::restore::{AddressArgs, send};
 use skep_client::{decode, post_long_running};
 use skep_host::say;
+use skep_model::feature_level;
 use skep_model::recovery_requests::ReconnectRequest;
 use skep_orchestrator::backup_file::{self, Backup, BackupKey};
-use skep_orchestrator::feature_level;
 use skep_orchestrator::state::node_name;
 
 use super::backup::summary;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skep_client::docker_api::{Service, Task};
 use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{SecretOrConfigKind, ServiceSpec};
-use skep_orchestrator::template::spec::expand_with_placeholders;
+use skep_template::spec::expand_with_placeholders;
 
 use super::desired_stack::{PROJECT_LABEL, Report, Stack};
 use super::plan::{Action, Step, obsolete_services};

@@ -14,9 +14,8 @@ mod networks;
 mod secrets_configs;
 mod volumes;
 
-use skep_model::{Driver, EndpointSpec, ServiceSpec, TaskSpec};
+use skep_model::{Driver, EndpointSpec, ServiceSpec, TaskSpec, allow_list};
 use skep_orchestrator::local_image;
-use skep_orchestrator::network::allow_list;
 
 use super::desired_stack::{IMAGE_LABEL, Report, Stack, StackService};
 use super::image;

@@ -7,9 +7,8 @@ use skep_model::desired_state::DesiredState;
 use skep_model::{
     ContainerSpec, FileTarget, SecretOrConfigId, SecretOrConfigKind, TaskAssignment, secret_or_config_key,
 };
-use skep_orchestrator::secret_config::references;
-use skep_orchestrator::template::spec::{ExpandError, expand_spec};
-use skep_orchestrator::template::{SecretFunctions, TemplateError, TemplateValues, expand};
+use skep_template::spec::{ExpandError, expand_spec};
+use skep_template::{SecretFunctions, TemplateError, TemplateValues, expand};
 
 /// Directory for secrets whose target is not an absolute path.
 const SECRETS_DIR: &str = "/run/secrets";
@@ -70,7 +69,7 @@ pub fn files(
     let spec = &expand_spec(&task.spec.container, values)?;
     let functions = TemplateFunctions { spec, desired };
     let mut files = Vec::new();
-    for (kind, reference) in references(spec) {
+    for (kind, reference) in spec.references() {
         // Every reference has a file, because the managers refuse references without one.
         let Some(file) = &reference.file else { continue };
         let kind_name = kind.as_str();
@@ -146,7 +145,7 @@ struct TemplateFunctions<'a> {
 
 impl TemplateFunctions<'_> {
     fn data(&self, kind: SecretOrConfigKind, target: &str) -> Result<String, String> {
-        let task_refs = references(self.spec).filter(|(k, _)| *k == kind);
+        let task_refs = self.spec.references().filter(|(k, _)| *k == kind);
         let reference = task_refs
             .map(|(_, reference)| reference)
             .find(|r| r.file.as_ref().is_some_and(|f| f.name == target));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use skep_common::blocking::in_place;
 use skep_host::logging;
-use skep_orchestrator::gateway;
+use skep_model::gateway;
 
 use super::create::CreateParams;
 use super::{Engine, EngineError, WRITE_TIMEOUT, with_timeout};

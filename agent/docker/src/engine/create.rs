@@ -9,8 +9,8 @@ use skep_model::{
     AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SECOND,
     SeccompMode, StringEnum, TaskAssignment, v4, v6,
 };
-use skep_orchestrator::template::TemplateValues;
-use skep_orchestrator::template::spec::expand_spec;
+use skep_template::TemplateValues;
+use skep_template::spec::expand_spec;
 
 mod context;
 mod devices;

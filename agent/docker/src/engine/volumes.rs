@@ -7,7 +7,6 @@ use std::path::Path;
 use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use skep_model::Mount;
-use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::containers::container_name;
 use super::create::{CreateParams, label};
@@ -46,7 +45,7 @@ impl Engine {
         mounts: &[Mount],
         params: &mut CreateParams,
     ) -> Result<(), EngineError> {
-        let local = mounts.iter().filter(|mount| is_local_volume(mount));
+        let local = mounts.iter().filter(|mount| mount.is_local_volume());
         let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
         // Take the volume names from the create request, where their templates are expanded.
         let expanded = params

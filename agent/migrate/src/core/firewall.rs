@@ -15,9 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
-use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum};
+use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum, allow_list};
 use skep_network::core::address_set::{AddressSet, NOBODY};
-use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
 use self::host::{Filter, Port};

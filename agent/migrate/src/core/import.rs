@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::secret_config::references;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +82,12 @@ pub fn missing_services(state: &ClusterState, ids: &BTreeSet<ServiceId>) -> BTre
 /// Returns the ids of the networks, secrets and configs that the service uses.
 pub fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let networks = networks_of(spec).iter().map(|network| network.target.as_str());
-    networks.chain(references(&spec.task.container).map(|(_, reference)| reference.id.as_str()))
+    networks.chain(
+        spec.task
+            .container
+            .references()
+            .map(|(_, reference)| reference.id.as_str()),
+    )
 }
 
 /// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::placement_labels::is_local_volume;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::loss_notes::lines;
@@ -109,12 +108,12 @@ fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
         let name = &service.spec.name;
         let hosts = hosts(old, state, service);
         let mounts = service.spec.task.container.mounts.iter();
-        let volumes = sources(mounts.filter(|mount| is_local_volume(mount)));
+        let volumes = sources(mounts.filter(|mount| mount.is_local_volume()));
         if !volumes.is_empty() {
             let pins = pins(state, service, "runs only on");
             lines.push(format!("{name}: volume {volumes} on {hosts}{pins}"));
         }
-        let dirs = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
+        let dirs = sources(host_data(&service.spec).filter(|mount| !mount.is_local_volume()));
         if !dirs.is_empty() {
             let pins = pins(state, service, "starts on");
             lines.push(format!(

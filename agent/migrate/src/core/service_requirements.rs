@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::constraint;
-use skep_orchestrator::placement_labels::{AFFINITY_LABEL, is_local_volume};
+use skep_orchestrator::placement_labels::AFFINITY_LABEL;
 use skep_orchestrator::state::{ClusterState, is_job, replicas_of};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 
@@ -76,7 +76,7 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
             // or `//server/share`.
             let device = mount.volume.driver.options.get("device");
             let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
-            is_local_volume(mount) || is_device
+            mount.is_local_volume() || is_device
         }
         MountKind::Tmpfs => false,
     }

@@ -14,10 +14,11 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use skep_model::feature_level;
 use skep_model::*;
 use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, networks_of, node_name};
-use skep_orchestrator::{feature_level, labels, unmigrated_nodes};
+use skep_orchestrator::{labels, unmigrated_nodes};
 
 pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};

@@ -8,9 +8,9 @@ use skep_client::{post_long_running, restore};
 use skep_host::io::systemd::systemctl;
 use skep_host::say;
 use skep_model::api::backup::OwnKeyRequest;
+use skep_model::feature_level;
 use skep_model::recovery_requests::AddressOptions;
 use skep_orchestrator::backup_file::{Backup, BackupKey};
-use skep_orchestrator::feature_level;
 use tokio::time::{Instant, sleep};
 
 /// How long the agent may take to respond after its start.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use skep_common::{disk, if_found};
+use skep_model::feature_level;
 use skep_orchestrator::backup_file::{Backup, BackupKey};
-use skep_orchestrator::feature_level;
 
 const KEY_FILE: &str = "/etc/skep/migrate-undo.key";
 

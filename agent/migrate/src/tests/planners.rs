@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::feature_level;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name, occupies_slot};
-use skep_orchestrator::{abandoned_joins, feature_level, plan, unmigrated_nodes};
+use skep_orchestrator::{abandoned_joins, plan, unmigrated_nodes};
 
 use super::*;
 

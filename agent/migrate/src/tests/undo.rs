@@ -183,7 +183,7 @@ fn skep_only_features_are_reported_and_not_written() {
     skep.secrets.insert("own".into(), Arc::new(own));
     let mut gateway = service(&mut skep, "blog_app").clone();
     gateway.spec.name = "skep-gateway".to_string();
-    gateway.spec.task.container.image = skep_orchestrator::gateway::IMAGE.to_string();
+    gateway.spec.task.container.image = skep_model::gateway::IMAGE.to_string();
     skep.services.insert("gateway".into(), Arc::new(gateway));
     let cluster = Arc::make_mut(skep.cluster.as_mut().unwrap());
     cluster

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use skep_orchestrator::network::allow_list::ALL;
+use skep_model::allow_list::ALL;
 
 /// The value of `skep.ingress.allow` that admits no outside client. The swarm's own hosts and containers can
 /// still connect.
@@ -165,7 +165,8 @@ fn cidr_blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
 
 #[cfg(test)]
 mod tests {
-    use skep_orchestrator::network::allow_list::parse;
+
+    use skep_model::allow_list::parse;
 
     use super::*;
 

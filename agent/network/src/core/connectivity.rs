@@ -14,8 +14,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use skep_failover::{PathFault, Silence};
+use skep_model::connectivity::{neighbours, test_peers};
 use skep_model::{Assignments, PeerAssignment};
-use skep_orchestrator::network::connectivity::{neighbours, test_peers};
 
 use self::frame::{PathKind, TestFrame, TestKind};
 use self::messages::{ConnectivityFault, TrafficKind};

@@ -17,9 +17,9 @@ use skep_ebpf_loader::{
 };
 use skep_model::{
     Address, Assignments, EndpointAssignment, IngressMode, IpamConfig, MTU_OPTION, NetworkAssignment,
-    NetworkId, PortConfig, PublishMode, PublishedServiceAssignment, TaskState, parse_ip, v4, v6,
+    NetworkId, PortConfig, PublishMode, PublishedServiceAssignment, TaskState, ingress_ipv6, parse_ip, v4,
+    v6,
 };
-use skep_orchestrator::network::ingress_ipv6;
 
 use crate::core::constants::RESOLVER;
 use crate::core::driver_records::ConnectedEndpoint;

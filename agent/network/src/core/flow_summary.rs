@@ -7,8 +7,8 @@ use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
 use skep_ebpf_loader::{DropReason, FlowSample};
+use skep_model::ingress_ipv6::dual_stack;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
-use skep_orchestrator::network::ingress_ipv6::dual_stack;
 
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::policy::rule_label;

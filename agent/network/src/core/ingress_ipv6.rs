@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::ingress_ipv6::LABEL;
 use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
-use skep_orchestrator::network::ingress_ipv6::LABEL;
 
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::problems::Problem;

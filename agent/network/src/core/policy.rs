@@ -8,13 +8,13 @@ use skep_dns::Egress;
 use skep_ebpf_loader::{
     DropReason, MAX_PORT_RANGES, Policy, PortRange, RestrictedPort, RuleKey, ViolationKey, Workload,
 };
+use skep_model::policy::{ISOLATE_LABEL, isolation};
+use skep_model::policy_rules::{Destination, Source, full_names};
 use skep_model::{
     Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkId, NetworkIsolation,
-    PolicyViolation, PublishMode, STACK_LABEL, TaskAssignment, TaskState, WorkloadAssignment, v4,
+    PolicyViolation, PublishMode, STACK_LABEL, TaskAssignment, TaskState, WorkloadAssignment, allow_list,
+    policy_rules, v4,
 };
-use skep_orchestrator::labels::policy_rules::{self, Destination, Source, full_names};
-use skep_orchestrator::network::allow_list;
-use skep_orchestrator::network::policy::{ISOLATE_LABEL, isolation};
 
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::name_hash::hash64;

@@ -6,8 +6,8 @@
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};
+use skep_model::container_routers::{LABEL, MAX_NETWORKS, overlaps};
 use skep_model::{Assignments, parse_ip, v4};
-use skep_orchestrator::network::container_routers::{LABEL, MAX_NETWORKS, overlaps};
 
 const _: () = assert!(MAX_NETWORKS <= MAX_ROUTED_NETWORKS);
 

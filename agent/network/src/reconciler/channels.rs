@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_ebpf_loader::{DropReason, ViolationKey, Watch};
 use skep_failover::ProbeSpec;
 use skep_model::Address;
-use skep_orchestrator::network::dns_zones::ZoneServerStatus;
+use skep_model::api::dns::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::core::driver_records::ConnectedEndpoint;

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_docker::core::container::{Container, Health, Phase};
 use skep_model::desired_state::DesiredState;
 use skep_model::{
-    ContainerStatus, NetworkId, NodeId, PublishMode, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp,
+    ContainerStatus, NetworkId, NodeId, PublishMode, TaskAssignment, TaskId, TaskState, TaskStatus,
+    Timestamp, gateway,
 };
-use skep_orchestrator::gateway;
 use skep_orchestrator::network::dynamic_ports::fill_dynamic;
 
 /// Milliseconds on a monotonic clock.

@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use skep_model::AttachmentId;
-use skep_orchestrator::docker_socket::{self, Sockets};
-use skep_orchestrator::network::container_routers;
+use skep_model::docker_socket::Sockets;
+use skep_model::{AttachmentId, container_routers, docker_socket};
 
 use crate::daemon::Addresses;
 

@@ -12,12 +12,12 @@ use skep_fake_swarm::World;
 use skep_manager::{
     ByteStream, ControlError, LOSS_OF_QUORUM, Leader, LogError, LogStats, Manager, ManagerApi, UnlockKey,
 };
+use skep_model::api::dns::ZoneServerStatus;
+use skep_model::docker_socket::Sockets;
 use skep_model::id::{RaftId, object_id};
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::docker_socket::Sockets;
-use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::task_failures::FailureTracker;

@@ -3,8 +3,8 @@
 
 use prost::{Message, Oneof};
 use skep_fake_swarm::{MANAGER, SECOND, WORKER, World, description, network, service_spec};
+use skep_model::feature_level;
 use skep_model::*;
-use skep_orchestrator::feature_level;
 
 use crate::ca::token;
 use crate::raft::record::EntryRecord;

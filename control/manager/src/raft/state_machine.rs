@@ -404,8 +404,8 @@ fn is_hash_due(last: Timestamp, now: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use openraft::CommittedLeaderId;
+    use skep_model::feature_level::LATEST;
     use skep_model::{Change, CreateNetwork, RequestId};
-    use skep_orchestrator::feature_level::LATEST;
 
     use super::*;
     use crate::raft::batch::pack;

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_model::{Managers, Roster};
-use skep_orchestrator::feature_level;
+use skep_model::{Managers, Roster, feature_level};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_model::Subject;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::feature_level;
+use skep_model::{Subject, feature_level};
 use skep_sim::free_address;
 use tempfile::TempDir;
 use tokio::sync::watch;

@@ -44,3 +44,13 @@ pub struct ZoneAdded {
 pub struct ZoneRemoved {
     pub zone: String,
 }
+
+/// A node's report on where it serves DNS for the zones, and where it cannot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ZoneServerStatus {
+    /// The addresses on which the node currently serves the zones.
+    pub addresses: Vec<IpAddr>,
+    /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken
+    /// by dnsmasq (pid 812)".
+    pub errors: Vec<String>,
+}

@@ -63,7 +63,7 @@ pub fn isolate(state: &mut ClusterState, at: ApplyContext, c: &IsolateNetwork) -
         .get(&c.id)
         .ok_or_else(|| not_found("network", &c.id))?;
     let mut network = Network::clone(old);
-    policy::set_isolation(&mut network.spec.labels, c.isolation.as_ref());
+    skep_model::policy::set_isolation(&mut network.spec.labels, c.isolation.as_ref());
     policy::check_network(&network.spec)?;
     at.touch(&mut network.meta);
     state.networks.insert(c.id.clone(), Arc::new(network));

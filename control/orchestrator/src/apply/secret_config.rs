@@ -12,7 +12,7 @@ use skep_model::*;
 use super::context::{ApplyContext, ApplyResult, check_version};
 use crate::errors::{duplicate, invalid, not_found};
 use crate::labels;
-use crate::secret_config::{MUTABLE_LABEL, check_replaceable, references, revisions};
+use crate::secret_config::{MUTABLE_LABEL, check_replaceable, revisions};
 use crate::state::ClusterState;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateSecretOrConfig) -> ApplyResult {
@@ -156,7 +156,12 @@ pub fn remove(state: &mut ClusterState, c: &RemoveSecretOrConfig) -> ApplyResult
     let kind = c.kind();
     let object = state.secrets_or_configs(kind).get(&c.id);
     let object = object.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
-    let uses = |spec: &ServiceSpec| references(&spec.task.container).any(|(k, r)| k == kind && r.id == c.id);
+    let uses = |spec: &ServiceSpec| {
+        spec.task
+            .container
+            .references()
+            .any(|(k, r)| k == kind && r.id == c.id)
+    };
     let users: Vec<&str> = state
         .services
         .values()

@@ -2,10 +2,10 @@
 //! `agent/network/src/core/container_dns_table.rs` adds the service's names.
 
 use skep_model::Task;
+use skep_template::{TemplateValues, expand};
 
 use crate::gateway::is_gateway_task;
 use crate::state::{ClusterState, task_name};
-use crate::template::{TemplateValues, expand};
 
 /// The max length of a DNS name (RFC 1035, section 2.3.4).
 const MAX_NAME_LEN: usize = 253;

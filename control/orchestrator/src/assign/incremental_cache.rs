@@ -17,7 +17,7 @@ use super::peers::{Peer, Peers};
 use crate::shared_map::{Key, SharedMap};
 use crate::state::*;
 use crate::volume_data::local_volumes::is_live;
-use crate::{assign, gateway, secret_config};
+use crate::{assign, gateway};
 
 #[derive(Default)]
 pub struct Catalog {
@@ -392,7 +392,7 @@ impl Catalog {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
         };
-        if assign::runs_gateway(task) || secret_config::references(&task.spec.container).next().is_some() {
+        if assign::runs_gateway(task) || task.spec.container.references().next().is_some() {
             dirty.hosts.insert(task.node_id.clone());
         }
         if dirty.hosts.contains(&task.node_id) {

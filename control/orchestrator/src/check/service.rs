@@ -7,12 +7,13 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::device_label;
 use skep_model::*;
 
 use super::container;
 use crate::errors::{invalid, refuse};
 use crate::state::{is_job, networks_of};
-use crate::{constraint, cron, device_label, labels, secret_config, template};
+use crate::{constraint, cron, labels, secret_config};
 
 /// The smallest CPU limit or reservation, in billionths of a CPU.
 const MIN_NANO_CPUS: i64 = 1_000_000;
@@ -45,7 +46,7 @@ pub(super) fn validate_spec(spec: &ServiceSpec) -> Result<(), Rejection> {
     validate_name(&spec.name)?;
     validate_task(&spec.task)?;
     let expanded =
-        template::spec::expand_with_placeholders(spec).map_err(|error| invalid(error.to_string()))?;
+        skep_template::spec::expand_with_placeholders(spec).map_err(|error| invalid(error.to_string()))?;
     container::validate_spec(&expanded)?;
     labels::service_entries(spec)
         .try_for_each(labels::Entry::check_value)

@@ -3,12 +3,11 @@
 
 use std::net::IpAddr;
 
-use skep_model::{Nanos, duration, parse_ip};
+use skep_model::ip_networks::parse_networks;
+use skep_model::{Nanos, device_label, duration, parse_ip, policy_rules};
 
-use super::ip_networks::parse_networks;
-use super::policy_rules;
+use crate::constraint;
 use crate::cron_schedule::{Schedule, find_zone};
-use crate::{constraint, device_label};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Type {

@@ -1,52 +1,17 @@
-//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks
-//! avoid those nodes. The warnings for `docker node inspect` and `docker info` are also here.
-//! `agent/network/src/connectivity.rs` runs the tests.
+//! Decides which nodes count as cut off, and whether new tasks avoid those nodes. The warnings for
+//! `docker node inspect` and `docker info` are also here. `control/model/src/connectivity.rs` chooses the
+//! pairs of nodes that test their connectivity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::connectivity::test_peers;
 use skep_model::{NodeId, Task};
 
 use crate::state::ClusterState;
 
-/// Each node tests its connectivity to this many preceding nodes and this many following nodes, in the order
-/// of node indexes. It also tests its connectivity to all managers.
-const NEIGHBOURS_PER_SIDE: usize = 10;
-
 pub const CUT_OFF_WARNING: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
 pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect shows why)";
-
-/// Returns the nodes to which the node with index `local` tests its connectivity. A worker tests its
-/// neighbours in index order and all managers. A manager tests all nodes. If A tests B, then B also tests A.
-pub fn test_peers(local: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let mut peers: BTreeSet<u32> = if managers.contains(&local) {
-        nodes.clone()
-    } else {
-        let after = nodes
-            .range(local..)
-            .filter(|node| **node != local)
-            .chain(nodes.range(..local));
-        let before = nodes
-            .range(..local)
-            .rev()
-            .chain(nodes.range(local..).rev().filter(|node| **node != local));
-        let near = after
-            .take(NEIGHBOURS_PER_SIDE)
-            .chain(before.take(NEIGHBOURS_PER_SIDE));
-        near.chain(managers.intersection(nodes)).copied().collect()
-    };
-    peers.remove(&local);
-    peers
-}
-
-/// Returns the nodes directly before and after `local` in index order, wrapping around at the ends. Both are
-/// among its [`test_peers`].
-pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let after = nodes.range(local + 1..).next().or(nodes.first());
-    let before = nodes.range(..local).next_back().or(nodes.last());
-    let near = after.into_iter().chain(before).copied();
-    near.filter(|node| *node != local).collect()
-}
 
 /// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` maps the id of
 /// each reporting node to the indexes of the nodes that it cannot reach. A node's flag changes only after
@@ -110,47 +75,10 @@ pub fn uses_overlay(state: &ClusterState, task: &Task) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     fn set(nodes: &[u32]) -> BTreeSet<u32> {
         nodes.iter().copied().collect()
-    }
-
-    #[test]
-    fn test_peer_count_is_bounded() {
-        let nodes: BTreeSet<u32> = (1..=1000).collect();
-        let managers = set(&[1, 2, 3]);
-        assert_eq!(test_peers(500, &nodes, &managers).len(), 23);
-        assert_eq!(test_peers(1000, &nodes, &managers).len(), 20);
-        assert_eq!(test_peers(2, &nodes, &managers).len(), 999);
-        assert_eq!(test_peers(2, &set(&[1, 2, 3]), &set(&[1])), set(&[1, 3]));
-        assert_eq!(test_peers(7, &set(&[7]), &set(&[])), set(&[]));
-    }
-
-    #[test]
-    fn every_node_has_a_neighbour_on_each_side() {
-        let nodes = set(&[2, 5, 9, 12]);
-        assert_eq!(neighbours(5, &nodes), set(&[2, 9]));
-        assert_eq!(neighbours(12, &nodes), set(&[9, 2]));
-        assert_eq!(neighbours(2, &set(&[2, 5])), set(&[5]));
-        assert_eq!(neighbours(2, &set(&[2])), set(&[]));
-    }
-
-    proptest! {
-        #[test]
-        fn test_peers_are_symmetric(nodes in prop::collection::btree_set(1u32..200, 1..60), managers in prop::collection::btree_set(1u32..200, 0..5)) {
-            for &one in &nodes {
-                let partners_of_one = test_peers(one, &nodes, &managers);
-                for other in &partners_of_one {
-                    prop_assert!(one != *other && test_peers(*other, &nodes, &managers).contains(&one), "{one} {other}");
-                }
-                for near in neighbours(one, &nodes) {
-                    prop_assert!(partners_of_one.contains(&near) && neighbours(near, &nodes).contains(&one), "{one} {near}");
-                }
-            }
-        }
     }
 
     fn cut_off_states(count: u32, reports: &[(u32, &[u32])]) -> Vec<Option<bool>> {

@@ -2,12 +2,13 @@
 //! changes the list. Nodes enforce it in `agent/network/src/deny_list.rs`.
 
 use ipnet::IpNet;
+use skep_model::container_routers::overlaps;
+use skep_model::ip_networks;
 use skep_model::*;
 
 use super::client_affinity::TRUSTED_IPS_LABEL;
-use super::container_routers::overlaps;
+use crate::gateway;
 use crate::state::{ClusterState, node_name};
-use crate::{gateway, labels};
 
 /// The max number of bans. The eBPF map `DENIED` must hold twice as many, because nodes write new bans before
 /// they remove old ones.
@@ -23,7 +24,7 @@ pub fn parse(text: &str) -> Result<IpNet, String> {
             "'{text}' is neither an address nor a network such as 203.0.113.0/24"
         ));
     }
-    labels::parse_network(text)
+    ip_networks::parse_network(text)
 }
 
 /// The number of bans.

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
 use skep_model::*;
 
 use crate::cron::swarm_labels;
@@ -23,16 +22,6 @@ pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MAX_ZONES: usize = 8;
-
-/// A node's report on where it serves DNS for the zones, and where it cannot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ZoneServerStatus {
-    /// The addresses on which the node currently serves the zones.
-    pub addresses: Vec<IpAddr>,
-    /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken
-    /// by dnsmasq (pid 812)".
-    pub errors: Vec<String>,
-}
 
 /// Parses the name of a zone. The result is in lower case and has no trailing dot.
 ///

@@ -1,5 +1,6 @@
 //! Reads and validates the labels of network policy, and builds the policy's assignments.
-//! `labels/policy_rules.rs` has the syntax of rules, and `docs/guides/network-policy.md` their meaning.
+//! `control/model/src/policy_rules.rs` has the syntax of rules, and `docs/guides/network-policy.md` their
+//! meaning.
 
 #[cfg(test)]
 mod tests;
@@ -14,42 +15,8 @@ use crate::labels;
 use crate::network::allow_list::AllowLists;
 use crate::state::{By, ClusterState, has_ended, networks_of};
 
-/// The service label that enables audit mode: violations of the service's rules are reported, but not
-/// blocked.
-pub const AUDIT_LABEL: &str = "skep.network.audit";
-/// The network label that isolates the stacks on the network: `on` or `audit`.
-pub const ISOLATE_LABEL: &str = "skep.network.isolate";
-/// The network label that lists the services which are exempt from isolation.
-pub const PROXY_LABEL: &str = "skep.network.proxy";
-const ON: &str = "on";
-const AUDIT: &str = "audit";
 /// The max number of rules in the swarm. The data plane has space for all of them on one node.
 const MAX_RULES: usize = 16_384;
-
-/// Reads the isolation from a network's labels.
-pub fn isolation(labels: &Labels) -> Option<NetworkIsolation> {
-    let mode = labels.get(ISOLATE_LABEL).filter(|mode| *mode != "off")?;
-    let proxies = labels
-        .get(PROXY_LABEL)
-        .into_iter()
-        .flat_map(|names| names.split(','));
-    Some(NetworkIsolation {
-        proxies: proxies.map(|name| name.trim().to_string()).collect(),
-        audit: mode == AUDIT,
-    })
-}
-
-/// Writes the isolation to a network's labels.
-pub fn set_isolation(labels: &mut Labels, isolation: Option<&NetworkIsolation>) {
-    labels.remove(ISOLATE_LABEL);
-    labels.remove(PROXY_LABEL);
-    let Some(isolation) = isolation else { return };
-    let mode = if isolation.audit { AUDIT } else { ON };
-    labels.insert(ISOLATE_LABEL.to_string(), mode.to_string());
-    if !isolation.proxies.is_empty() {
-        labels.insert(PROXY_LABEL.to_string(), isolation.proxies.join(","));
-    }
-}
 
 /// Checks that a network's isolation can be enforced.
 pub fn check_network(spec: &NetworkSpec) -> Result<(), Rejection> {

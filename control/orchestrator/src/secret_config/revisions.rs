@@ -9,7 +9,6 @@
 
 use skep_model::*;
 
-use super::references;
 use crate::state::{By, ClusterState, has_ended};
 
 /// How long an old content is kept after it was replaced.
@@ -20,7 +19,10 @@ const MAX_OLD_CONTENTS: usize = 10;
 
 /// The revision of a secret or config in a task's spec. `None` if the spec does not refer to `id`.
 pub fn revision_in(spec: &TaskSpec, kind: SecretOrConfigKind, id: &SecretOrConfigId) -> Option<u64> {
-    let found = references(&spec.container).find(|(other, reference)| *other == kind && reference.id == id);
+    let found = spec
+        .container
+        .references()
+        .find(|(other, reference)| *other == kind && reference.id == id);
     found.map(|(_, reference)| reference.revision)
 }
 
@@ -70,7 +72,7 @@ fn set_revisions(
 
 /// Warns about each content that a rollback to `spec` cannot restore.
 pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
-    let missing = references(&spec.task.container).filter(|(kind, reference)| {
+    let missing = spec.task.container.references().filter(|(kind, reference)| {
         let object = state.secrets_or_configs(*kind).get(&reference.id);
         object.is_some_and(|object| object.content(reference.revision).is_none())
     });

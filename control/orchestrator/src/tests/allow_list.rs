@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::allow_list::LABEL;
 use skep_model::*;
 
 use super::world::*;
 use crate::assign::assign;
-use crate::network::allow_list::{LABEL, service_overrides};
+use crate::network::allow_list::service_overrides;
 
 pub fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) -> ServiceSpec {
     let mut spec = service_spec(name, 1);

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use skep_model::gateway::IMAGE;
 use skep_model::*;
 
-use crate::gateway::{IMAGE, STRICT_LABEL, name_bindings, required_networks, routes};
+use crate::gateway::{STRICT_LABEL, name_bindings, required_networks, routes};
 use crate::indexed_table::Edit;
 use crate::state::ClusterState;
 

@@ -6,12 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use prost::Message;
+use skep_model::gateway;
 use skep_model::*;
 
 use super::allow_list::{create, limited, set_default, swarm, try_apply, update};
 use super::world::*;
 use crate::assign::assign;
-use crate::gateway;
 use crate::network::client_affinity;
 
 fn range(name: &str, protocol: Protocol, numbers: Range<u32>) -> ServiceSpec {

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
+use skep_template::{TemplateValues, expand};
 
 use super::bind_mounts;
 use crate::state::*;
-use crate::template::{TemplateValues, expand};
 use crate::{constraint, placement_labels};
 
 /// Returns the service's current labels. If the service was removed, returns the labels that it had when the
@@ -28,7 +28,7 @@ pub fn labelled_dirs<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterat
 /// The task's mounts of named local volumes. Their sources may be templates.
 pub fn local_mounts(task: &Task) -> impl Iterator<Item = &Mount> {
     let mounts = task.spec.container.mounts.iter();
-    mounts.filter(|mount| placement_labels::is_local_volume(mount))
+    mounts.filter(|mount| mount.is_local_volume())
 }
 
 /// Returns the names of the task's local volumes, with templates expanded. Includes the directories in the

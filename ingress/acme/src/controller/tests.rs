@@ -3,8 +3,7 @@
 use std::net::TcpListener;
 
 use skep_manager::{InitParams, init};
-use skep_model::{Availability, ClusterSpec, NodeDescription};
-use skep_orchestrator::feature_level;
+use skep_model::{Availability, ClusterSpec, NodeDescription, feature_level};
 
 use super::*;
 

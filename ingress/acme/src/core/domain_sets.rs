@@ -187,8 +187,8 @@ mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
+    use skep_model::gateway::IMAGE;
     use skep_model::{Labels, Service};
-    use skep_orchestrator::gateway::IMAGE;
 
     use super::*;
     use crate::core::names::title;

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
-use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL};
-use skep_orchestrator::gateway;
-use skep_orchestrator::labels::policy_rules::{MAX_PORT_RANGES, NONE};
-use skep_orchestrator::network::policy::AUDIT_LABEL;
+use skep_model::policy::AUDIT_LABEL;
+use skep_model::policy_rules::{MAX_PORT_RANGES, NONE};
+use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, gateway};
 
 /// The start of Linux's default ephemeral port range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
@@ -137,7 +136,8 @@ fn label_value(peers: &Peers) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_orchestrator::labels::policy_rules::{parse_egress, parse_ingress};
+
+    use skep_model::policy_rules::{parse_egress, parse_ingress};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skep_client::docker_api::Task;
 use skep_client::escape;
 use skep_client::json_accessors::text;
-use skep_orchestrator::gateway::{IMAGE, NAME};
+use skep_model::gateway::{IMAGE, NAME};
 
 /// The API path that lists the gateway's tasks whose desired state is running.
 const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";

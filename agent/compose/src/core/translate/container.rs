@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::device_label::LABEL as DEVICES_LABEL;
 use skep_model::*;
-use skep_orchestrator::device_label::LABEL as DEVICES_LABEL;
-use skep_orchestrator::template::spec::expand_with_placeholders;
+use skep_template::spec::expand_with_placeholders;
 
 use super::context::Context;
 use super::dependencies::is_awaited;

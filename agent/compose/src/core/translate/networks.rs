@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_client::docker_api;
+use skep_model::policy::{ISOLATE_LABEL, PROXY_LABEL};
 use skep_model::*;
-use skep_orchestrator::network::policy::{ISOLATE_LABEL, PROXY_LABEL};
 
 use super::context::Context;
 use crate::core::desired_stack::{IpamRequest, NetworkRequest};

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
-use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::context::{Context, pin_to, pinned_node};
 use crate::core::desired_stack::PROJECT_LABEL;
@@ -23,7 +22,7 @@ pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
         .container
         .mounts
         .iter()
-        .filter(|mount| is_local_volume(mount));
+        .filter(|mount| mount.is_local_volume());
     let names: Vec<&str> = mounts.map(|mount| mount.source.as_str()).collect();
     let placement = spec.task.placement.as_ref();
     let is_constrained = placement.is_some_and(|placement| !placement.constraints.is_empty());

@@ -1,9 +1,9 @@
 //! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to
 //! create it.
 
+use skep_model::docker_socket::Sockets;
 use skep_model::{NetworkAttachment, NodeId};
-use skep_orchestrator::docker_socket::Sockets;
-use skep_orchestrator::template::spec::ExpandError;
+use skep_template::spec::ExpandError;
 
 use crate::task_files::FileMount;
 

@@ -1,8 +1,8 @@
 //! Translates the label `skep.devices` into the Engine's device mappings and CDI requests.
 
 use bollard::models::{DeviceMapping, DeviceRequest};
-use skep_model::ContainerSpec;
-use skep_orchestrator::device_label::{self, Device};
+use skep_model::device_label::Device;
+use skep_model::{ContainerSpec, device_label};
 
 use super::context::{CreateError, NodeContext};
 

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use bollard::models::*;
 use skep_model::json::is_empty;
-use skep_model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, StringEnum, VolumeOptions};
-use skep_orchestrator::docker_socket;
+use skep_model::{
+    ContainerSpec, Mount as MountSpec, MountKind, Propagation, StringEnum, VolumeOptions, docker_socket,
+};
 
 use super::context::{CreateError, NodeContext};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::docker_socket::Sockets;
 use skep_model::{
     Annotations, AppArmor, DnsConfig, Driver, Mount as MountSpec, MountKind, PortConfig, Privileges,
-    ResourceRequirements, Seccomp, TaskSpec, TmpfsOption, TmpfsOptions,
+    ResourceRequirements, Seccomp, TaskSpec, TmpfsOption, TmpfsOptions, docker_socket,
 };
-use skep_orchestrator::docker_socket::{self, Sockets};
 
 use super::*;
 

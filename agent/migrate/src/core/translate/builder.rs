@@ -1,8 +1,8 @@
 //! Holds the partly built state during a migration. Each command is checked and then applied to that state.
 
+use skep_model::allow_list;
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::ClusterState;
 
 use crate::core::firewall::{AllowRule, HostRules};

@@ -3,9 +3,8 @@
 //! is.
 
 use skep_model::*;
-use skep_orchestrator::placement_labels::is_local_volume;
 use skep_orchestrator::state::{is_job, node_name};
-use skep_orchestrator::template::{TemplateValues, expand};
+use skep_template::{TemplateValues, expand};
 
 use super::builder::Builder;
 use crate::core::loss_notes::Loss;
@@ -102,7 +101,7 @@ fn volumes(service: &OldService, slot: u64) -> Vec<String> {
         ..TemplateValues::default()
     };
     let local =
-        host_data(&service.spec).filter(|mount| is_local_volume(mount) && !has_variable_source(mount));
+        host_data(&service.spec).filter(|mount| mount.is_local_volume() && !has_variable_source(mount));
     // A task with an invalid template never runs, so it has no volume.
     local
         .filter_map(|mount| expand(&mount.source, &values, None).ok())

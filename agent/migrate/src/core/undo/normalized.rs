@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
-use skep_orchestrator::secret_config::references;
 use skep_orchestrator::service_defaults;
 use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
 
@@ -73,7 +72,10 @@ impl NormalizedState {
         let networks = networks
             .map(NetworkId::as_str)
             .chain(ingress.map(|(name, _)| name.as_str()));
-        let payloads = references(&spec.task.container)
+        let payloads = spec
+            .task
+            .container
+            .references()
             .map(|(kind, reference)| Dependency::SecretOrConfig(kind, reference.name.clone()));
         networks
             .map(|name| Dependency::Network(name.to_string()))

@@ -1,10 +1,11 @@
 //! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway,
 //! floating IPs and `skep.*` labels.
 
+use skep_model::device_label;
 use skep_model::*;
 use skep_orchestrator::network::{allow_list, encryption};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::{cron, device_label, floating_ip, gateway, placement_labels, secret_config};
+use skep_orchestrator::{cron, floating_ip, gateway, placement_labels, secret_config};
 
 use super::normalized::NormalizedState;
 use super::scope::Scope;
@@ -13,8 +14,8 @@ use crate::core::swarmkit::OldSwarm;
 
 /// The service labels that get a separate note.
 const SEPARATELY_REPORTED_LABELS: [&str; 4] = [
-    allow_list::LABEL,
-    allow_list::KEEP_LABEL,
+    skep_model::allow_list::LABEL,
+    skep_model::allow_list::KEEP_LABEL,
     placement_labels::AFFINITY_LABEL,
     cron::SCHEDULE_LABEL,
 ];
@@ -48,7 +49,7 @@ pub fn add_notes(
                 Loss::Protection,
                 format!(
                     "Docker ignores {}. Everybody can connect to its published ports, unless rules in DOCKER-USER close them",
-                    allow_list::LABEL
+                    skep_model::allow_list::LABEL
                 ),
             );
         }
@@ -149,7 +150,7 @@ fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
     for key in cluster.spec.labels.keys().filter(|key| is_skep_label(key)) {
         let (kind, text) = match key.as_str() {
             // Each service with an allow list already has its own note.
-            allow_list::LABEL => continue,
+            skep_model::allow_list::LABEL => continue,
             encryption::LABEL => (
                 Loss::Protection,
                 "Docker encrypts only networks with the option `encrypted`",

@@ -83,9 +83,7 @@ mod tests {
             ingress_vni: 0,
             flags: 0,
             floating_ip: None,
-            allowed: skep_orchestrator::network::allow_list::parse(allowed)
-                .unwrap()
-                .into(),
+            allowed: skep_model::allow_list::parse(allowed).unwrap().into(),
             tasks: Arc::new([]),
         }];
         let problems = adapt(&mut entries, &forwarding_table());

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use netlink_packet_route::address::{AddressAttribute, AddressFlags};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
-use skep_orchestrator::network::ingress_ipv6::{GATEWAY, SUBNET, derive};
+use skep_model::ingress_ipv6::{GATEWAY, SUBNET, derive};
 
 use super::{LinkError, Links, netlink_error};
 use crate::core::constants::MIN_MTU_V6;

@@ -8,10 +8,9 @@ use skep_manager::{Clock, InitParams, JoinParams, Manager};
 use skep_model::id::object_id;
 use skep_model::{
     Assignments, Availability, CaConfig, Change, ClusterSpec, CreateNetwork, Managers, NetworkSpec,
-    NodeDescription, SwarmAssignment,
+    NodeDescription, SwarmAssignment, feature_level,
 };
 use skep_orchestrator::authorization::roster;
-use skep_orchestrator::feature_level;
 use skep_sim::free_address;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;

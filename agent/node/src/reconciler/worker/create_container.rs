@@ -9,7 +9,7 @@ use skep_docker::task_files::FileMount;
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_model::{TaskAssignment, TaskId};
-use skep_orchestrator::template::spec::expand_spec;
+use skep_template::spec::expand_spec;
 
 use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 use crate::io::dynamic_ports;

@@ -6,7 +6,7 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogId};
 use proptest::prelude::*;
-use skep_orchestrator::feature_level::LATEST;
+use skep_model::feature_level::LATEST;
 use tempfile::TempDir;
 
 use super::*;

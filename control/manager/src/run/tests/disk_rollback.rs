@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use prost::Message;
-use skep_orchestrator::feature_level::LATEST;
+use skep_model::feature_level::LATEST;
 use skep_orchestrator::restore_warning::restore_warning;
 use skep_orchestrator::snapshot::{decode, encode};
 use skep_orchestrator::state::ClusterState;

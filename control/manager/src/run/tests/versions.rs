@@ -66,7 +66,7 @@ async fn use_new_feature(node: &Node) -> Result<Applied, ControlError> {
     let create = CreateNetwork {
         id: object_id(rand::random()).into(),
         spec: NetworkSpec {
-            name: feature_level::TEST_ONLY_NETWORK.to_string(),
+            name: skep_orchestrator::feature_level::TEST_ONLY_NETWORK.to_string(),
             driver: "overlay".to_string(),
             ..Default::default()
         },

@@ -1,7 +1,8 @@
 //! Tests the syntax of rules, and the labels of isolated networks.
 
+use skep_model::policy_rules::*;
+
 use super::*;
-use crate::labels::policy_rules::*;
 
 #[test]
 fn rules_have_optional_ports() {

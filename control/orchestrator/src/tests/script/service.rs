@@ -20,7 +20,7 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
             }));
         }
         "env" => task.container.env = vec![value.into()],
-        "gateway" => task.container.image = crate::gateway::IMAGE.into(),
+        "gateway" => task.container.image = skep_model::gateway::IMAGE.into(),
         "network" => task.networks.push(NetworkAttachmentConfig {
             target: value.into(),
             ..Default::default()

@@ -8,7 +8,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use prost::Message;
 use skep_common::{chain, disk};
-use skep_orchestrator::feature_level::LATEST;
+use skep_model::feature_level::LATEST;
 use skep_orchestrator::snapshot::encode;
 use skep_sim::SeededRng;
 

@@ -1,6 +1,6 @@
 //! Expands templates in services, secrets and configs, and defines the values that templates can use, such as
-//! `{{.Node.Hostname}}`. `template/spec.rs` lists the options that allow templates. Functions are in
-//! `template/functions.rs`, limits in `template/exec.rs`.
+//! `{{.Node.Hostname}}`. `spec.rs` lists the options that allow templates. Functions are in
+//! `functions.rs`, limits in `exec.rs`.
 //!
 //! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables,
 //! pipelines, `if`, `with`, `range` and Swarm's functions. `define`, `template` and `block` are refused.

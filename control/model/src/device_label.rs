@@ -2,7 +2,7 @@
 //! the syntax of `docker run --device`. The label is on the container instead of the service, so that
 //! changing it replaces the tasks.
 
-use skep_model::{ServiceSpec, UpdateOrder};
+use crate::{ServiceSpec, UpdateOrder};
 
 pub const LABEL: &str = "skep.devices";
 
@@ -88,9 +88,9 @@ pub fn warning(spec: &ServiceSpec) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::UpdateConfig;
 
     use super::*;
+    use crate::UpdateConfig;
 
     #[test]
     fn entries_have_the_syntax_of_docker_run() {

@@ -1,0 +1,8 @@
+//! The feature levels that this version supports. `control/orchestrator/src/feature_level.rs` explains the
+//! levels, and applies their rules.
+
+/// The newest level that this version supports. A new swarm starts at this level.
+pub const LATEST: u32 = 1;
+/// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
+/// option `--newest-level`.
+pub const TEST_ONLY: u32 = LATEST + 1;
