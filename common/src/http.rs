@@ -11,6 +11,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error_chain::chain;
 
+/// Whether this is one of hyper's wrapper errors, such as "client error (Connect)". Only its cause is
+/// informative. See [`chain_without`](crate::chain_without).
+pub fn is_wrapper(error: &(dyn Error + 'static)) -> bool {
+    error.is::<hyper_util::client::legacy::Error>() || error.is::<hyper::Error>()
+}
+
 /// Sends a single request on the connection, and returns once the response head arrives. The body is
 /// streamed, and dropping it closes the connection. The caller may upgrade the connection.
 pub async fn send_request<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>

@@ -5,19 +5,23 @@
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
-//! - [`chain`] formats an error with its causes.
+//! - Programs: [`hook`] runs a program that the user has configured.
+//! - Text: [`chain`] formats an error with its causes, and [`time_format`] a point in time.
 
 mod accept;
+pub mod address;
 pub mod backoff;
 pub mod blocking;
 pub mod checksummed_file;
 pub mod disk;
 mod error_chain;
 mod file_error;
+pub mod hook;
 pub mod http;
 pub mod json_lines;
 pub mod limiter;
 mod remove_tree;
+pub mod time_format;
 pub mod watch_channel;
 
 pub use accept::{Listener, accept, next_connection};

@@ -10,12 +10,7 @@ pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
 /// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is
 /// informative.
 fn is_wrapper(error: &(dyn std::error::Error + 'static)) -> bool {
-    error.is::<BollardError>()
-        || error.is::<Box<BollardError>>()
-        || error.is::<hyper_util::client::legacy::Error>()
-        || error.is::<hyper::Error>()
-        || error.is::<instant_acme::Error>()
-        || error.is::<Box<instant_acme::Error>>()
+    error.is::<BollardError>() || error.is::<Box<BollardError>>() || skep_common::http::is_wrapper(error)
 }
 
 /// Redacts passwords in an error message. Older Engines echo the options of a volume that they cannot mount,

@@ -5,7 +5,7 @@
 //! - Output: [`logging`] sets up the log, [`terminal`] prints to the terminal, and [`error_format`] formats
 //!   errors.
 //! - [`core`] chooses the node's addresses and parses the kernel's and the firewall's text formats.
-//! - [`io`] reads facts about the host, calls systemd, and sends HTTP requests.
+//! - [`io`] reads facts about the host, and calls systemd.
 //! - [`docker_socket`] has the paths of Docker's sockets.
 
 pub mod config;
@@ -17,4 +17,3 @@ pub mod logging;
 pub mod options;
 pub mod setting;
 pub mod terminal;
-pub mod time_format;

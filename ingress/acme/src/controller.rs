@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_gateway::core::table::Table;
-use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError, Manager};
 use skep_model::{SecretOrConfigId, SecretOrConfigKind};
 use skep_orchestrator::gateway::gateway;
@@ -27,6 +26,7 @@ use crate::core::plan::{PlanInput, Step, plan};
 use crate::core::rate_limit::{self, Attempt};
 use crate::core::renewal::{Renewal, Renewals};
 use crate::core::settings::{Policy, Server, policy, port_error};
+use crate::error_format::chain;
 use crate::io::acme::{Acme, AcmeError, ChallengeChoice};
 use dns_solver::{DnsSolver, Readiness};
 use store::CertificateStore;

@@ -22,6 +22,7 @@ use controller::Controller;
 
 mod controller;
 pub mod core;
+mod error_format;
 pub mod io;
 
 /// How long to wait after a change of the swarm's state before reconciling. Changes come in bursts, and most

@@ -3,7 +3,9 @@
 //! (daemon/cluster/listen_addr.go). `agent/node/src/core/replacement_address.rs` handles later address
 //! changes.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
+
+use skep_common::address::wildcard;
 
 /// The default port of a manager.
 pub const DEFAULT_PORT: u16 = 2377;
@@ -56,14 +58,6 @@ impl AddressError {
         } else {
             self
         }
-    }
-}
-
-/// Returns the wildcard address of the same family.
-pub fn wildcard(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 

@@ -8,8 +8,9 @@ use std::path::Path;
 
 use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use skep_common::address::wildcard;
 
-use crate::core::address::{Interface, wildcard};
+use crate::core::address::Interface;
 use crate::core::disk_space::{DiskSpace, blocks_for_root};
 
 #[derive(Debug, thiserror::Error)]

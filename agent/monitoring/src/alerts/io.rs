@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
-use skep_host::io::http_client::{self, HttpError};
+use skep_http_client::HttpError;
 use skep_model::api::alerts::WebhookResponse;
 use tokio::time::timeout;
 
@@ -44,14 +44,15 @@ fn with_colon(text: &str) -> String {
 /// The server is unreachable, or its response is not a success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
     // Create a new client each time, because months may pass between two alerts.
-    let client = http_client::client(&webhook.url, None)?
+    let client = skep_http_client::client(&webhook.url, None)?
         .build()
         .map_err(HttpError::from)?;
     let mut request = client.post(&webhook.url).header(CONTENT_TYPE, "application/json");
     if let Some(token) = &webhook.token {
         request = request.bearer_auth(token);
     }
-    let response = http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
+    let response =
+        skep_http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
     let status = response.status();
     let body = Limited::new(reqwest::Body::from(response), MAX_RESPONSE_BYTES).collect();
     // Only the status code determines success, so a failure to read the body is ignored.

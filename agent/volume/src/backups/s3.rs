@@ -19,7 +19,7 @@ use rusty_s3::signing::sign;
 use rusty_s3::{Bucket, Method, UrlStyle};
 use serde::Deserialize;
 use skep_host::error_format::chain;
-use skep_host::io::http_client::{self, HttpError};
+use skep_http_client::HttpError;
 use skep_model::RepositoryAssignment;
 use skep_storage::backups::Storage;
 use tokio::runtime::Handle;
@@ -129,7 +129,8 @@ impl S3 {
             .and_then(|url| Bucket::new(url, UrlStyle::Path, name, config.region.clone()).ok())
             .ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
         let roots = Some(config.roots.as_bytes()).filter(|roots| !roots.is_empty());
-        let client = http_client::client(&config.endpoint, roots).and_then(|builder| Ok(builder.build()?));
+        let client =
+            skep_http_client::client(&config.endpoint, roots).and_then(|builder| Ok(builder.build()?));
         Ok(S3 {
             config: config.clone(),
             bucket,
@@ -198,7 +199,7 @@ impl S3 {
             builder = builder.header(name, value);
         }
         let limit = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
-        let response = http_client::send(builder, limit(request.body.len() as u64)).await;
+        let response = skep_http_client::send(builder, limit(request.body.len() as u64)).await;
         let response = response.map_err(|error| self.unreachable(&error))?;
         let status = response.status();
         let body = Limited::new(Body::from(response), MAX_RESPONSE_BYTES).collect();

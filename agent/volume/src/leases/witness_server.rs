@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skep_common::address::wildcard;
 use skep_common::blocking::blocking;
-use skep_host::core::address::wildcard;
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_model::{Assignments, LeaseAssignment, ReportLease};

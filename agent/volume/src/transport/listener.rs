@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use skep_common::address::wildcard;
 use skep_common::next_connection;
-use skep_host::core::address::wildcard;
 use skep_host::error_format::chain;
 use skep_manager::{ByteStream, TunnelRequest, accept_peer};
 use skep_model::MovePeer;

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError};
 use skep_model::SecretOrConfigKind;
 use skep_orchestrator::state::ClusterState;
@@ -15,6 +14,7 @@ use crate::core::dns_challenge::{DnsChallenge, InvalidSecret};
 use crate::core::dns_record::{Delay, DnsRecord, Operation, StoredRecord, delay, record_name};
 use crate::core::inventory::Inventory;
 use crate::core::order_action::PendingChallenge;
+use crate::error_format::chain;
 use crate::io::dns_client::{DnsClient, DnsError};
 use crate::io::dns_provider::{self, ProviderError};
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skep_host::time_format::format_time;
+use skep_common::time_format::format_time;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 

@@ -8,7 +8,7 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, CertificateIdentifier, Challenge, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
 };
-use skep_host::io::http_client::HttpError;
+use skep_http_client::HttpError;
 use skep_manager::Clock;
 
 use super::http::Http;

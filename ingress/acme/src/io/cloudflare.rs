@@ -5,7 +5,7 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Method, StatusCode, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use skep_host::io::http_client::{self, HttpError};
+use skep_http_client::HttpError;
 
 use crate::core::dns_record::{DnsRecord, Operation, TTL_S};
 use crate::core::names::suffixes;
@@ -66,7 +66,7 @@ pub struct Cloudflare<'a> {
 
 impl<'a> Cloudflare<'a> {
     pub fn new(api_url: &'a str, token: &'a str) -> Result<Cloudflare<'a>, CloudflareError> {
-        let client = http_client::client(api_url, None)?.build();
+        let client = skep_http_client::client(api_url, None)?.build();
         Ok(Cloudflare {
             client: client.map_err(HttpError::from)?,
             api_url,

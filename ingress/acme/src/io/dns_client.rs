@@ -8,9 +8,9 @@ use std::time::Duration;
 use hickory_proto::ProtoError;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use skep_common::address::wildcard;
 use skep_dns::core::resolv_conf::parse_nameservers;
 use skep_dns::round_trip_tcp;
-use skep_host::core::address::wildcard;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
@@ -207,10 +207,10 @@ fn decode(bytes: &[u8], request: &Message) -> io::Result<Message> {
 
 #[cfg(test)]
 mod tests {
-    use skep_host::error_format::chain;
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::error_format::chain;
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_times_out() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use skep_host::io::hook;
+use skep_common::hook;
 use tokio::time::timeout;
 
 use super::cloudflare::{Cloudflare, CloudflareError};
@@ -96,10 +96,10 @@ async fn run_program(path: &Path, operation: Operation, record: &DnsRecord) -> R
 
 #[cfg(test)]
 mod tests {
-    use skep_host::error_format::chain;
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::error_format::chain;
 
     async fn error_of(provider: Provider) -> String {
         let record = DnsRecord {

@@ -10,7 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use reqwest::{Body, Client, RequestBuilder};
-use skep_host::io::http_client::{self, HttpError, retry_at};
+use skep_http_client::{HttpError, retry_at};
 use skep_manager::Clock;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ impl Http {
     /// There are no root certificates to verify a server with.
     pub fn new(url: &str, roots: Option<&[u8]>, clock: Clock) -> Result<Http, HttpError> {
         Ok(Http {
-            client: http_client::client(url, roots)?.https_only(true).build()?,
+            client: skep_http_client::client(url, roots)?.https_only(true).build()?,
             clock,
             retry_at: Arc::default(),
         })
@@ -60,7 +60,8 @@ impl HttpClient for Http {
             let request = reqwest::Request::try_from(request.map(Body::wrap));
             let request = request.map_err(|error| Error::Other(error.into()))?;
             let response =
-                http_client::send(RequestBuilder::from_parts(http.client, request), REQUEST_TIMEOUT).await;
+                skep_http_client::send(RequestBuilder::from_parts(http.client, request), REQUEST_TIMEOUT)
+                    .await;
             let response = response.map_err(|error| Error::Other(error.into()))?;
             let status = response.status();
             let headers = response.headers();

@@ -17,7 +17,7 @@ use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{object_name, title};
 use skep_acme::core::status::{CertificateList, CertificateRow};
 use skep_client::output::Output;
-use skep_host::time_format::format_time;
+use skep_common::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use skep_host::time_format::format_time;
+use skep_common::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::id::object_id;
 use skep_model::{RecoveryPoint, VolumeJobId, VolumeJobKind};

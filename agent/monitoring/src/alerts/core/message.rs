@@ -2,7 +2,7 @@
 //! field `alerts` is for programs.
 
 use serde::Serialize;
-use skep_host::time_format::format_time;
+use skep_common::time_format::format_time;
 use skep_model::api::finding::Severity;
 
 use super::tracker::{DueAlerts, TrackedIssue};

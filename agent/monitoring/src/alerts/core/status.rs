@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skep_host::time_format::format_time;
+use skep_common::time_format::format_time;
 use skep_model::api::finding::{Finding, Severity};
 use skep_orchestrator::health::HealthIssue;
 use skep_orchestrator::state::ClusterState;

@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_host::io::hook::{self, last_line};
+use skep_common::hook::{self, last_line};
 use skep_model::ProviderStatus;
 use tokio::time::timeout;
 

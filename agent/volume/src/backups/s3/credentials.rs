@@ -5,7 +5,7 @@ use std::time::Duration;
 use rusty_s3::Credentials;
 use serde::Deserialize;
 use skep_host::error_format::chain;
-use skep_host::io::http_client::{self, HttpError};
+use skep_http_client::HttpError;
 use skep_model::RepositoryAssignment;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -71,7 +71,7 @@ impl Provider {
 /// Queries the instance metadata service (IMDSv2). Bypasses any proxy, because a proxy would return the role
 /// of the instance that it runs on.
 async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
-    let client = http_client::client(endpoint, None)?
+    let client = skep_http_client::client(endpoint, None)?
         .no_proxy()
         .timeout(METADATA_TIMEOUT)
         .build()?;

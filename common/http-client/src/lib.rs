@@ -9,8 +9,6 @@ use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response, Url};
 use rustls::crypto::ring::default_provider;
 
-use crate::error_format::chain;
-
 /// The value of the `User-Agent` header, which ACME requires (RFC 8555, 6.1).
 const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 
@@ -29,6 +27,11 @@ impl From<reqwest::Error> for HttpError {
     fn from(error: reqwest::Error) -> HttpError {
         HttpError::Client(error.without_url())
     }
+}
+
+/// Formats an error with its causes on one line, without hyper's wrapper messages.
+pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+    skep_common::chain_without(error, skep_common::http::is_wrapper)
 }
 
 /// Formats the error's causes. Omits reqwest's own message, such as "error sending request", which only

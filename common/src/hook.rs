@@ -7,8 +7,9 @@ use std::process::{Output, Stdio};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use skep_common::chain;
 use tokio::process::Command;
+
+use crate::chain;
 
 /// Runs the program to its end. Dropping the future kills the program and its children.
 ///
