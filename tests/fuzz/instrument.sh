@@ -6,7 +6,8 @@ set -eu
 case " $* " in
 *" --crate-name skep_api "* | *" --crate-name skep_dns "* | *" --crate-name skep_failover "* | \
     *" --crate-name skep_gateway "* | *" --crate-name skep_manager "* | *" --crate-name skep_model "* | \
-    *" --crate-name skep_orchestrator "* | *" --crate-name skep_storage "*)
+    *" --crate-name skep_orchestrator "* | *" --crate-name skep_routing "* | *" --crate-name skep_storage "* | \
+    *" --crate-name skep_template "*)
     set -- "$@" -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters
     ;;
 esac

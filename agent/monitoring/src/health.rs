@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use skep_acme::core::domain_sets::routing_table;
 use skep_acme::core::inventory::{Inventory, ParseCache, read_inventory};
 use skep_acme::core::names::title;
-use skep_gateway::core::table::Table;
 use skep_manager::Manager;
 use skep_model::NodeId;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::health::{Certificate, HealthIssue, Observations, find};
 use skep_orchestrator::state::ClusterState;
+use skep_routing::table::Table;
 
 use crate::alerts::core::status::recorded_issues;
 

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use skep_dns::ExternalServer;
 use skep_dns::external_server::{BindError, try_ports};
-use skep_gateway::core::table::{State, Table};
-use skep_gateway::feed::{ExposedService, Feed};
 use skep_host::error_format::chain;
 use skep_manager::Identity;
 use skep_model::Assignments;
 use skep_model::api::dns::ZoneServerStatus;
+use skep_routing::feed::{ExposedService, Feed};
+use skep_routing::table::{State, Table};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 

@@ -1,7 +1,7 @@
 //! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers
 //! treat the gateway as a service with the image `skep-own:gateway` and one task on each node.
 //! `gateway/host_names.rs` resolves host names in labels. `gateway/host_network.rs` handles services on the
-//! network `host`. The crate `ingress/gateway/` interprets everything else in the labels.
+//! network `host`. The crate `ingress/routing/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
@@ -72,7 +72,7 @@ pub fn is_strict(state: &ClusterState) -> bool {
 }
 
 /// Whether a service's labels request a route. The gateway applies the same rules in
-/// `ingress/gateway/src/core/labels.rs`.
+/// `ingress/routing/src/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
     let has_skep_labels = labels.keys().any(|key| {
         starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)

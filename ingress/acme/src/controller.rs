@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use skep_gateway::core::table::Table;
 use skep_manager::{Clock, ControlError, Manager};
 use skep_model::{SecretOrConfigId, SecretOrConfigKind};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
+use skep_routing::certificate::{CertificateError, Names, bundle};
+use skep_routing::table::Table;
 use tokio::time::Instant;
 
-use crate::core::certificate::{CertificateError, bundle};
 use crate::core::dns_record::Delay;
 use crate::core::domain_sets::{desired_certificates, routing_table};
 use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
-use crate::core::names::{Names, title};
+use crate::core::names::title;
 use crate::core::order_action::{
     ORDER_TIMEOUT, OrderAction, OrderFailure, PendingChallenge, gateway_applied_index, next_action,
 };

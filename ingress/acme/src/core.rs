@@ -2,8 +2,7 @@
 //! shown.
 //!
 //! In reading order:
-//! - [`certificate`]: parses a certificate, and checks that a key matches it.
-//! - [`names`]: which names a certificate covers.
+//! - [`names`]: the titles of certificates, and the names of their secrets.
 //! - [`settings`]: whether the swarm orders certificates, and from which server.
 //! - [`dns_challenge`]: the domains that are validated through DNS, and their providers.
 //! - [`tsig`]: the key that signs dynamic DNS updates.
@@ -17,7 +16,6 @@
 //! - [`order_action`]: the next request to the ACME server for one order.
 //! - [`status`]: the rows of `skep gateway certificate ls`.
 
-pub mod certificate;
 pub mod dns_challenge;
 pub mod dns_record;
 pub mod domain_sets;

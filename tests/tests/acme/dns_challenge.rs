@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
-use skep_acme::core::certificate::read;
 use skep_acme::core::dns_challenge::{DnsChallenge, Provider};
 use skep_acme::core::dns_record::DNS_RECORD_LABEL;
 use skep_acme::core::inventory::{ParseCache, read_inventory};
@@ -16,6 +15,7 @@ use skep_acme::core::status::certificates;
 use skep_acme::core::tsig::TsigKey;
 use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
 use skep_orchestrator::state::ClusterState;
+use skep_routing::certificate::read;
 
 use crate::cloudflare;
 use crate::fixture::Fixture;

@@ -25,7 +25,12 @@ const IMPURE: &[&str] = &[
 ];
 
 /// The crates that are pure as a whole, like a `core/` directory.
-const PURE_CRATES: &[&str] = &["control/model/src/", "control/orchestrator/src/"];
+const PURE_CRATES: &[&str] = &[
+    "control/model/src/",
+    "control/orchestrator/src/",
+    "control/template/src/",
+    "ingress/routing/src/",
+];
 
 /// Patterns that no source file may contain, each with its reason.
 const FORBIDDEN: &[(&str, &str)] = &[

@@ -13,13 +13,13 @@ use skep_client::docker_api::{Node, Task};
 use skep_client::json_accessors::text;
 use skep_client::output::Output;
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
-use skep_gateway::feed::Labels;
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
 use skep_model::gateway::{IMAGE, NAME};
 use skep_model::{Availability, NodeId};
 use skep_orchestrator::gateway::STRICT_LABEL;
+use skep_routing::feed::Labels;
 use tokio::time::{Instant, sleep};
 
 use certificate::CertificateCommand;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use skep_acme::core::certificate::Certificate;
 use skep_acme::core::inventory::{Order, StoredCertificate};
 use skep_acme::core::names::from_title;
 use skep_acme::core::order_progress::Progress;
 use skep_model::SecretOrConfigSpec;
+use skep_routing::certificate::Certificate;
 
 use super::*;
 

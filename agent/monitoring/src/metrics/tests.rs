@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use skep_dns::Outcome;
 use skep_ebpf_loader::{FlowUsage, TableUsage};
-use skep_gateway::feed::{Counts, RouterCounts};
 use skep_host::core::prometheus::TextEncoder;
 use skep_manager::LogStats;
 use skep_model::*;
 use skep_network::gateway::core::stats::GatewayStats;
 use skep_orchestrator::health;
 use skep_orchestrator::state::ClusterState;
+use skep_routing::feed::{Counts, RouterCounts};
 
 use super::core::access_and_targets::{may_read, targets};
 use super::core::cadvisor::{self, Container};

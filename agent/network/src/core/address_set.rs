@@ -165,7 +165,6 @@ fn cidr_blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
 
 #[cfg(test)]
 mod tests {
-
     use skep_model::allow_list::parse;
 
     use super::*;

@@ -12,11 +12,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use skep_acme::core::certificate;
-use skep_acme::core::names::{Names, covers};
 use skep_dns::zones::SERVER;
 use skep_manager::Identity;
 use skep_model::{Assignments, CertificateAssignment};
+use skep_routing::certificate::{self, Names, covers};
 
 /// The ALPN protocol name that DNS-over-TLS clients may send (RFC 7858, 3.1).
 const ALPN_PROTOCOL: &[u8] = b"dot";

@@ -189,7 +189,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {
-        skep_gateway::core::known_labels::check_skep_label(key)
+        skep_routing::known_labels::check_skep_label(key)
     }
 
     fn sockets(&self) -> Sockets {

@@ -1,5 +1,5 @@
 //! Types for `skep gateway ls`, `test` and `on`. They are the part of a gateway's feed
-//! (`ingress/gateway/src/feed.rs`) that the managers know.
+//! (`ingress/routing/src/feed.rs`) that the managers know.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -10,10 +10,11 @@ use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::gateway::{ACCOUNT_LABEL, CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
+use skep_routing::certificate::Names;
 
 use crate::core::dns_record::{DNS_RECORD_LABEL, DnsRecord, StoredRecord};
 use crate::core::inventory::{ACME_LABEL, Order, PROGRESS_LABEL};
-use crate::core::names::{Names, object_name, title};
+use crate::core::names::{object_name, title};
 use crate::core::order_action::PendingChallenge;
 use crate::core::order_progress::Progress;
 use crate::core::settings::Server;

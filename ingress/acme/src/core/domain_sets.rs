@@ -10,14 +10,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_gateway::core::table::Table;
-use skep_gateway::feed::{ExposedService, Feed, Host, Hosts};
 use skep_model::HostResolution;
 use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::ClusterState;
+use skep_routing::certificate::{Names, covers};
+use skep_routing::feed::{ExposedService, Feed, Host, Hosts};
+use skep_routing::table::Table;
 
 use super::dns_challenge::DnsChallenges;
-use super::names::{Names, covers};
 
 /// The max number of names that Let's Encrypt allows in one certificate.
 const MAX_NAMES: usize = 100;

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use skep_model::{SecretOrConfig, SecretOrConfigId, SecretOrConfigSpec};
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
+use skep_routing::certificate::{Certificate, CertificateError, Names, covers, read, wildcard};
 
-use super::certificate::{Certificate, CertificateError, read};
 use super::dns_challenge::DnsChallenges;
 use super::dns_record::{DNS_RECORD_LABEL, StoredRecord};
-use super::names::{Names, covers, from_title, wildcard};
+use super::names::from_title;
 use super::order_progress::Progress;
 
 pub const ACME_LABEL: &str = "skep.gateway.acme";

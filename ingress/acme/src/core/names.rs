@@ -1,24 +1,11 @@
-//! Decides which host names a certificate covers, including wildcards. Also chooses the name of the secret
-//! that stores a certificate.
-
-use std::collections::BTreeSet;
+//! Writes the host names of a certificate as its title, and chooses the name of the secret that stores a
+//! certificate.
 
 use ring::digest::{SHA256, digest};
-
-pub type Names = BTreeSet<String>;
+use skep_routing::certificate::Names;
 
 /// The max length of the descriptive part of a secret's name, in characters. The whole name is limited to 64.
 const MAX_DESCRIPTION_CHARS: usize = 36;
-
-/// Returns the wildcard that covers a name, such as `*.example.com` for `shop.example.com`. A wildcard stands
-/// for one label (RFC 9525, 6.3).
-pub fn wildcard(name: &str) -> Option<String> {
-    name.split_once('.').map(|(_, parent)| format!("*.{parent}"))
-}
-
-pub fn covers(names: &Names, name: &str) -> bool {
-    names.contains(name) || wildcard(name).is_some_and(|wildcard| names.contains(&wildcard))
-}
 
 /// Returns the name and each of its parent domains, longest first.
 pub fn suffixes(name: &str) -> impl Iterator<Item = &str> {
@@ -53,19 +40,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcard_matches_one_label() {
+    fn a_title_keeps_the_names() {
         let names = from_title("example.com,*.example.com,a.b.example.com");
-        for name in [
-            "example.com",
-            "www.example.com",
-            "a.b.example.com",
-            "*.example.com",
-        ] {
-            assert!(covers(&names, name), "{name}");
-        }
-        for name in ["c.b.example.com", "example.org", "com", "ample.com"] {
-            assert!(!covers(&names, name), "{name}");
-        }
+        assert_eq!(names.len(), 3);
         assert_eq!(from_title(&title(&names)), names);
     }
 

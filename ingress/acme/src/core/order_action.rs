@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use skep_model::NodeId;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::{ClusterState, serves, should_run};
+use skep_routing::certificate::Names;
 
 use super::inventory::ChallengeResponse;
-use super::names::Names;
 
 /// Seconds after which an unfinished order is abandoned.
 pub const ORDER_TIMEOUT: i64 = 3600;

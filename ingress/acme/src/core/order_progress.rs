@@ -3,8 +3,7 @@
 //! the order.
 
 use serde::{Deserialize, Serialize};
-
-use super::names::Names;
+use skep_routing::certificate::Names;
 
 /// Seconds between retries of a failed order. The last value repeats. Let's Encrypt allows five failures per
 /// name and hour.

@@ -5,11 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{SecretOrConfigId, SecretOrConfigKind};
+use skep_routing::certificate::{Certificate, Names};
 
-use super::certificate::Certificate;
 use super::domain_sets::DesiredCertificate;
 use super::inventory::{Inventory, NameIndex, Order, StoredCertificate};
-use super::names::Names;
 use super::order_progress::Progress;
 use super::rate_limit::{Attempt, Candidate, admit};
 use super::renewal::{Renewals, renew_at};

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_routing::certificate::Names;
+
 use super::domain_sets::DesiredCertificate;
 use super::inventory::{IMPORTED, Inventory};
-use super::names::Names;
 
 /// The max number of orders within [`BURST_WINDOW_S`].
 const BURST_LIMIT: usize = 20;

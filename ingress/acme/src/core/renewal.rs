@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use ring::digest::{SHA256, digest};
 
-use super::certificate::Certificate;
 use skep_model::SecretOrConfigId;
+use skep_routing::certificate::Certificate;
 
 /// The ACME server's renewal info for each certificate, by secret id.
 pub type Renewals = BTreeMap<SecretOrConfigId, Renewal>;

@@ -216,9 +216,9 @@ mod tests {
     use std::sync::Arc;
 
     use skep_model::SecretOrConfigSpec;
+    use skep_routing::certificate::{Certificate, CertificateError};
 
     use super::*;
-    use crate::core::certificate::{Certificate, CertificateError};
     use crate::core::names::from_title;
     use crate::core::order_progress::Progress;
 

@@ -10,10 +10,10 @@ use instant_acme::{
 };
 use skep_http_client::HttpError;
 use skep_manager::Clock;
+use skep_routing::certificate::Names;
 
 use super::http::Http;
 use crate::core::dns_challenge::DnsChallenges;
-use crate::core::names::Names;
 use crate::core::order_action::{OrderFailure, OrderState, PendingChallenge};
 use crate::core::settings::Server;
 

@@ -4,8 +4,8 @@ use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY,
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
+use skep_routing::request::{HeaderEdit, list_values};
 
-use super::request::{HeaderEdit, list_values};
 use super::request_validation;
 
 /// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet
@@ -80,9 +80,9 @@ pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
 #[cfg(test)]
 mod tests {
     use http::HeaderName;
+    use skep_routing::request::apply;
 
     use super::*;
-    use crate::core::request::apply;
 
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         let lines = lines

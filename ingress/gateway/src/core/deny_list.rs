@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-
-use crate::feed::DenyUpdate;
+use skep_routing::feed::DenyUpdate;
 
 /// The router name under which the requests of banned clients are counted.
 pub const ROUTER: &str = "deny-list@internal";

@@ -9,6 +9,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODI
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use pingora_http::{RequestHeader, ResponseHeader};
+use skep_routing::forwarded::{FORWARDED_FOR, FORWARDED_PROTO, forwarded_for, forwarded_hops};
 
 /// The headers that say where a request came from. These are the headers in Traefik's
 /// `pkg/middlewares/forwardedheaders/forwarded_header.go`, plus `forwarded` (RFC 7239).
@@ -29,10 +30,8 @@ const FORWARDING_HEADERS: [&str; 14] = [
     "forwarded",
 ];
 
-pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_SERVER: HeaderName = HeaderName::from_static("x-forwarded-server");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -117,19 +116,6 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
         }
     }
     client
-}
-
-/// Returns the entries of `X-Forwarded-For`, last entry first. An entry that is not an address is `None`.
-///
-/// Lines with invalid bytes are not skipped. A proxy appends the real address to the client's last line. If
-/// that line were skipped, the client could spoof its address in an earlier line.
-pub fn forwarded_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
-    let lines = headers.get_all(FORWARDED_FOR).into_iter().rev();
-    let hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
-    hops.map(|hop| {
-        let address: IpAddr = String::from_utf8_lossy(hop).trim().parse().ok()?;
-        Some(address.to_canonical())
-    })
 }
 
 /// Removes the headers that `Connection` names. `Connection` keeps only the options that the gateway itself
@@ -273,16 +259,6 @@ fn is_forwarding_header(name: &str) -> bool {
             && pairs.all(|(ours, theirs)| ours == theirs || (ours == b'-' && theirs == b'_'))
     };
     name.starts_with(['x', 'f']) && FORWARDING_HEADERS.into_iter().any(is_same)
-}
-
-/// Returns the value of `X-Forwarded-For` with `peer` appended.
-pub fn forwarded_for(headers: &HeaderMap, peer: &HeaderValue) -> HeaderValue {
-    if !headers.contains_key(FORWARDED_FOR) {
-        return peer.clone();
-    }
-    let hops = headers.get_all(FORWARDED_FOR).iter().chain([peer]);
-    let hops: Vec<&[u8]> = hops.map(HeaderValue::as_bytes).collect();
-    HeaderValue::from_bytes(&hops.join(&b", "[..])).unwrap_or_else(|_| peer.clone())
 }
 
 /// The comma-separated options of all `Connection` headers.

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use http::header::{COOKIE, HOST, ORIGIN};
+use http::{HeaderMap, HeaderValue, Method, Uri};
 use skep_fuzz::{Format, Target, reach};
+use skep_routing::feed::{ExposedService, Feed, Host, Labels};
+use skep_routing::known_labels::{self, Label, Support};
+use skep_routing::request::Request;
+use skep_routing::table::Table;
 
-use super::pipeline::pass;
-use crate::core::known_labels::{self, Label, Support};
-use crate::core::table::Table;
-use crate::core::test_util::{get, service};
-use crate::feed::{ExposedService, Feed, Host, Labels};
+use super::pipeline::{pass, service};
 
 const ROUTE: &str = "traefik.enable=true
 traefik.http.services.a.loadbalancer.server.port=80
@@ -73,7 +75,7 @@ fn feed(text: &str) -> Feed {
     };
     let new = |name: &str| ExposedService {
         hosts: [("auth".to_string(), auth.clone())].into(),
-        ..service(name, &[])
+        ..service(name, Labels::new())
     };
     let mut settings = Labels::new();
     let mut services = BTreeMap::new();
@@ -105,13 +107,33 @@ fn run(input: &[u8]) {
     }
     // A gateway that has run for long must serve the same routes as one that has just started.
     assert_eq!(Table::new(&feed, Some(&table)).report(), report);
-    let test_requests = [
-        get("http://example.com/"),
-        get("https://shop.example.com/app/a%2Fb/%C3%A9?x=1").header("cookie", "lb=1"),
-        get("http://shop.example.com:8080/api/old/v1").header("origin", "https://example.com"),
-    ];
-    for test_request in test_requests {
-        let changes = pass(&table, &test_request.request());
+    for (url, header) in [
+        ("http://example.com/", None),
+        (
+            "https://shop.example.com/app/a%2Fb/%C3%A9?x=1",
+            Some((COOKIE, "lb=1")),
+        ),
+        (
+            "http://shop.example.com:8080/api/old/v1",
+            Some((ORIGIN, "https://example.com")),
+        ),
+    ] {
+        let uri = Uri::from_static(url);
+        let headers = [(HOST, uri.authority().unwrap().as_str())]
+            .into_iter()
+            .chain(header);
+        let headers: HeaderMap = headers
+            .map(|(name, value)| (name, HeaderValue::from_str(value).unwrap()))
+            .collect();
+        let request = Request {
+            method: &Method::GET,
+            host: uri.host().unwrap(),
+            path_and_query: uri.path_and_query().unwrap(),
+            headers: &headers,
+            client: [192, 0, 2, 1].into(),
+            is_tls: uri.scheme_str() == Some("https"),
+        };
+        let changes = pass(&table, &request);
         let path = changes.and_then(|(_, changes)| changes.path_and_query);
         assert!(path.is_none_or(|path| path.as_str().starts_with('/')));
     }

@@ -6,11 +6,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use skep_fuzz::reach;
+use skep_routing::feed::{Backend, ExposedService, Labels};
+use skep_routing::middleware_chain::Step;
+use skep_routing::request::{Request, RequestChanges, Subresponse, apply};
+use skep_routing::table::{RouteDecision, Table};
 
 use crate::core::compression;
-use crate::core::middleware_chain::Step;
-use crate::core::request::{Request, RequestChanges, Subresponse, apply};
-use crate::core::table::{RouteDecision, Table};
+
+/// A service with one task.
+pub fn service(name: &str, labels: Labels) -> ExposedService {
+    ExposedService {
+        id: format!("id-of-{name}"),
+        name: name.to_string(),
+        labels,
+        tasks: vec![Backend {
+            task_id: format!("{name}.1"),
+            address: [10, 0, 0, 1].into(),
+        }],
+        ..ExposedService::default()
+    }
+}
 
 /// Returns the router's name and the changes to the request, if the request goes to a task.
 pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, RequestChanges)> {

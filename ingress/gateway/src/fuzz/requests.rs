@@ -11,14 +11,14 @@ use http::{HeaderMap, HeaderValue};
 use pingora_core::protocols::http::v1::server::HttpSession;
 use pingora_http::RequestHeader;
 use skep_fuzz::{Format, Run, Target, reach};
+use skep_routing::feed::Feed;
+use skep_routing::request::{Request, apply};
+use skep_routing::table::Table;
 
-use super::pipeline::pass;
+use super::pipeline::{pass, service};
 use crate::core::forwarding_headers::{self, Origin};
-use crate::core::request::{Request, apply};
 use crate::core::request_target::RequestLine;
 use crate::core::request_validation;
-use crate::core::table::Table;
-use crate::core::test_util::{feed, service};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
@@ -89,9 +89,15 @@ fn search_fuzz_requests() {
 
 fn start() -> Run {
     let labels = LABELS.iter().map(|label| format!("traefik.http.{label}"));
-    let labels = Vec::from_iter(labels.chain(["traefik.enable=true".to_string()]));
-    let labels = Vec::from_iter(labels.iter().map(String::as_str));
-    let table = Table::new(&feed(&[], vec![service("a", &labels)]), None);
+    let labels = labels.chain(["traefik.enable=true".to_string()]).map(|label| {
+        let (key, value) = label.split_once('=').unwrap();
+        (key.to_string(), value.to_string())
+    });
+    let feed = Feed {
+        services: vec![service("a", labels.collect())],
+        ..Feed::default()
+    };
+    let table = Table::new(&feed, None);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
-
-use crate::feed::{Certificate, Challenge, Feed};
+use skep_routing::feed::{Certificate, Challenge, Feed};
 
 use load::LoadedCertificate;
 pub use load::{Error, placeholder_ca, self_signed};

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::{chain, json_lines};
+use skep_routing::feed::{Feed, GatewayMessage, RouterCounts};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -19,7 +20,6 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
 use super::worker_state::{Gateway, State};
-use crate::feed::{Feed, GatewayMessage, RouterCounts};
 
 /// The maximum size of a feed, in bytes. A larger length indicates a bug in the agent.
 const MAX_FEED_SIZE: u32 = 256 << 20;

@@ -17,6 +17,7 @@ use pingora_core::upstreams::peer::HttpPeer;
 use pingora_core::{BError, Error, ErrorSource, ErrorType, OrErr, Result, RetryType};
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
+use skep_routing::request;
 use tracing::warn;
 
 use self::compression::Compression;
@@ -25,7 +26,6 @@ use super::connection::Phase;
 use super::upstream_connections::SentRequest;
 use super::worker_state::Gateway;
 use crate::core::forwarding_headers::{self, Origin};
-use crate::core::request;
 
 mod compression;
 mod context;

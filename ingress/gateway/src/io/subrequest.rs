@@ -18,10 +18,9 @@ use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::RequestHeader;
 use rand::seq::IndexedRandom;
 use skep_common::chain;
+use skep_routing::request::{Subrequest, Subresponse};
 use tokio::time::Instant;
 use tracing::warn;
-
-use crate::core::request::{Subrequest, Subresponse};
 
 /// The total timeout for a subrequest, including DNS and the response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,12 +12,12 @@ use http::HeaderMap;
 use pingora_core::protocols::TcpKeepalive;
 use pingora_core::upstreams::peer::{ALPN, HttpPeer};
 use ring::digest::{SHA256, digest};
+use skep_routing::feed::{Backend, Feed};
+use skep_routing::table::{Scheme, Target};
 use tokio::time::Instant;
 
 use super::upstream_connections::{CONNECT_TIMEOUT, Dialer};
 use crate::core::load_balancing;
-use crate::core::table::{Scheme, Target};
-use crate::feed::{Backend, Feed};
 
 /// How long a task is avoided after it refused a connection.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);

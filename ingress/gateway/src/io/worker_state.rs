@@ -8,6 +8,8 @@ use arc_swap::ArcSwap;
 use http::HeaderValue;
 use jiff::Timestamp;
 use parking_lot::RwLock;
+use skep_routing::feed::{DenyUpdate, Feed, Labels};
+use skep_routing::table::Table;
 use tokio::time::Instant;
 
 use super::access_log::AccessLog;
@@ -17,8 +19,6 @@ use super::password_queue::PasswordQueue;
 use super::subrequest::SubrequestClient;
 use super::task_selection::Tasks;
 use crate::core::deny_list::DenyList;
-use crate::core::table::Table;
-use crate::feed::{DenyUpdate, Feed, Labels};
 
 pub struct Gateway {
     pub state: Arc<ArcSwap<State>>,

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use fixture::Fixture;
-use skep_gateway::feed::{Backend, ExposedService, Feed};
+use skep_routing::feed::{Backend, ExposedService, Feed};
 use skep_tests::{command, tools};
 
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
-use skep_gateway::feed::Counts;
+use skep_routing::feed::Counts;
 
 use crate::backend::{Task, feed};
 use crate::client::{fetch, http2, request};

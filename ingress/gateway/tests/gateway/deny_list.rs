@@ -1,6 +1,6 @@
 //! Tests bans of the clients that a trusted proxy forwards.
 
-use skep_gateway::feed::{DenyUpdate, Feed};
+use skep_routing::feed::{DenyUpdate, Feed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use skep_gateway::core::known_labels;
+use skep_routing::known_labels;
 
 const BEGIN: &str = "<!-- labels -->\n";
 const END: &str = "<!-- end of labels -->";

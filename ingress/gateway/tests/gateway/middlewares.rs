@@ -3,7 +3,7 @@
 
 use http::StatusCode;
 use http_body_util::BodyExt;
-use skep_gateway::feed::{ExposedService, Feed, Labels};
+use skep_routing::feed::{ExposedService, Feed, Labels};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::backend::{PORT, Task, service};

@@ -1,5 +1,5 @@
 //! Mocks a node's agent, and sends the routes to the gateway. The messages are in
-//! `ingress/gateway/src/feed.rs`.
+//! `ingress/routing/src/feed.rs`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

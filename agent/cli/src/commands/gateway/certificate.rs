@@ -12,7 +12,6 @@ use clap::Subcommand;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_acme::core::certificate::{Certificate, bundle};
 use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{object_name, title};
 use skep_acme::core::status::{CertificateList, CertificateRow};
@@ -21,6 +20,7 @@ use skep_common::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
+use skep_routing::certificate::{Certificate, bundle};
 
 use crate::commands::labeled_secrets;
 use crate::commands::tables::{join_or, table, text_or};

@@ -14,10 +14,10 @@ use skep_acme::core::names::{object_name, suffixes};
 use skep_acme::core::status::DnsChallengeRow;
 use skep_acme::core::tsig::TsigKey;
 use skep_client::output::Output;
-use skep_gateway::core::settings::can_be_ordered;
 use skep_host::{say, say_error};
 use skep_model::duration;
 use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
+use skep_routing::settings::can_be_ordered;
 
 use super::certificate::fetch_list;
 use crate::commands::labeled_secrets;

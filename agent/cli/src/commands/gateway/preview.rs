@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use skep_gateway::core::route_status::{Report, RouterRow};
-use skep_gateway::core::settings::Settings;
-use skep_gateway::core::table::Table;
-use skep_gateway::feed::Labels;
 use skep_orchestrator::gateway::STRICT_LABEL;
+use skep_routing::feed::Labels;
+use skep_routing::route_status::{Report, RouterRow};
+use skep_routing::settings::Settings;
+use skep_routing::table::Table;
 
 use super::routes::GatewayConfig;
 

@@ -3,8 +3,8 @@
 use serde::Serialize;
 use skep_client::json_accessors::list;
 use skep_client::output::Output;
-use skep_gateway::core::label_problem::Severity;
-use skep_gateway::core::table::Table;
+use skep_routing::label_problem::Severity;
+use skep_routing::table::Table;
 
 use super::routes::fetch_config;
 use super::service::{fetch_tasks, find_service};

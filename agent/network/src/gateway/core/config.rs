@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_gateway::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 use skep_model::gateway::no_network_error;
 use skep_model::{
     Assignments, DenyListChanges, HostNetworkBackends, HostResolution, NetworkId, ServiceId, v4, v6,
 };
+use skep_routing::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 
 use crate::core::deny_list::DenyRules;
 use crate::core::driver_records::ConnectedEndpoint;

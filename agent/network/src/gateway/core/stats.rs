@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skep_gateway::feed::{Counts, DURATION_BUCKETS, RouterCounts};
+use skep_routing::feed::{Counts, DURATION_BUCKETS, RouterCounts};
 
 mod metrics;
 

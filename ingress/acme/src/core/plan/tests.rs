@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_model::SecretOrConfigSpec;
+use skep_routing::certificate::covers;
 
 use super::*;
 use crate::core::dns_challenge::DnsChallenges;
 use crate::core::inventory::{ChallengeResponse, IMPORTED};
-use crate::core::names::{covers, from_title};
+use crate::core::names::from_title;
 use crate::core::renewal::Renewal;
 
 const SERVER: &str = "https://ca.example.com/directory";

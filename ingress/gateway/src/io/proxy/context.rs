@@ -9,12 +9,12 @@ use http::header::{HOST, USER_AGENT};
 use jiff::Timestamp;
 use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_proxy::Session;
+use skep_routing::middleware_chain::ChainRun;
+use skep_routing::request::{Reply, RequestChanges};
+use skep_routing::table::{Router, Table, Target};
 use tokio::time::Instant;
 
 use crate::core::deny_list;
-use crate::core::middleware_chain::ChainRun;
-use crate::core::request::{Reply, RequestChanges};
-use crate::core::table::{Router, Table, Target};
 use crate::io::access_log::Entry;
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};

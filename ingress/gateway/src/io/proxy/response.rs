@@ -8,9 +8,9 @@ use http::{HeaderMap, Method, StatusCode, Uri};
 use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::Session;
+use skep_routing::request::{ErrorPage, HeaderEdit, Reply, Subrequest};
 
 use super::context::ProxyContext;
-use crate::core::request::{ErrorPage, HeaderEdit, Reply, Subrequest};
 use crate::core::{forwarding_headers, request_validation};
 use crate::io::worker_state::Gateway;
 

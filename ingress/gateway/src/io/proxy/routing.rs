@@ -8,12 +8,12 @@ use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
+use skep_routing::middleware_chain::{ChainRun, Step};
+use skep_routing::request::{Reply, Request};
+use skep_routing::table::{RouteDecision, Router};
 
 use super::context::ProxyContext;
 use super::response::plain;
-use crate::core::middleware_chain::{ChainRun, Step};
-use crate::core::request::{Reply, Request};
-use crate::core::table::{RouteDecision, Router};
 use crate::core::{forwarding_headers, request_validation};
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use skep_routing::feed::ExposedService;
+
 use super::*;
-use crate::feed::ExposedService;
 
 fn feed(ids: &[&str]) -> Feed {
     let tasks = ids.iter().map(|id| Backend {

@@ -1,7 +1,7 @@
 //! The gateway's counters for Prometheus. Users rely on the names and labels, so they must not change.
 
-use skep_gateway::feed::{Counts, DURATION_BUCKETS};
 use skep_host::core::prometheus::{Family, Kind, Label, TextEncoder};
+use skep_routing::feed::{Counts, DURATION_BUCKETS};
 
 use super::{GatewayStats, RouterKey, seconds};
 
