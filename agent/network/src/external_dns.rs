@@ -11,7 +11,6 @@ use std::sync::Arc;
 use skep_dns::ExternalServer;
 use skep_dns::external_server::{BindError, try_ports};
 use skep_host::error_format::chain;
-use skep_manager::Identity;
 use skep_model::Assignments;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_routing::feed::{ExposedService, Feed};
@@ -23,11 +22,12 @@ use self::certificates::Certificates;
 use crate::core::dns_rate_limit::script;
 use crate::core::dns_zones::{ZoneInputs, shared_addresses, zones};
 use crate::core::problems::Problems;
+use crate::inputs::TlsIdentity;
 use crate::io::nft;
 use crate::io::port_owner::PortOwners;
 
 pub struct ZoneServer {
-    identity: watch::Receiver<Identity>,
+    identity: watch::Receiver<TlsIdentity>,
     certificates: Arc<Certificates>,
     server: Option<ExternalServer>,
     /// The addresses on which the server listens, or would listen if there were a zone.
@@ -41,7 +41,7 @@ pub struct ZoneServer {
 }
 
 impl ZoneServer {
-    pub fn new(identity: watch::Receiver<Identity>) -> ZoneServer {
+    pub fn new(identity: watch::Receiver<TlsIdentity>) -> ZoneServer {
         ZoneServer {
             identity,
             certificates: Arc::default(),

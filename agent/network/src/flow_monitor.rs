@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::Watch;
 use skep_host::error_format::chain;
-use skep_manager::Clock;
-use skep_model::Flow;
+use skep_model::{Flow, Timestamp};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::time::{MissedTickBehavior, interval};
@@ -29,11 +28,14 @@ pub type Batch = Arc<Vec<Flow>>;
 
 impl Network {
     /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the
-    /// receiver exists.
+    /// receiver exists. `now` reads the node's clock.
     ///
     /// # Errors
     /// When the network has stopped, or the kernel refuses the programs that report packets.
-    pub async fn flows(self: &Arc<Self>, clock: Clock) -> Result<broadcast::Receiver<Batch>, NetworkError> {
+    pub async fn flows(
+        self: &Arc<Self>,
+        now: impl Fn() -> Timestamp + Send + 'static,
+    ) -> Result<broadcast::Receiver<Batch>, NetworkError> {
         let mut subscribers = self.flow_subscribers.lock().await;
         if let Some(sender) = &*subscribers {
             return Ok(sender.subscribe());
@@ -41,7 +43,7 @@ impl Network {
         let watch = self.start_flow_watch().await?;
         let (sender, receiver) = broadcast::channel(BATCH_QUEUE_SIZE);
         *subscribers = Some(sender.clone());
-        tokio::spawn(Arc::clone(self).stream_batches(watch, sender, clock));
+        tokio::spawn(Arc::clone(self).stream_batches(watch, sender, now));
         Ok(receiver)
     }
 
@@ -54,7 +56,7 @@ impl Network {
         self: Arc<Self>,
         mut watch: Watch,
         sender: broadcast::Sender<Batch>,
-        clock: Clock,
+        now: impl Fn() -> Timestamp + Send + 'static,
     ) {
         let mut aggregator = FlowAggregator::default();
         let mut dns_events = self.dns_observer.subscribe();
@@ -88,7 +90,7 @@ impl Network {
             if !aggregator.is_empty() {
                 let assignments = self.desired.borrow().assignments.clone();
                 let locals = self.driver.connected_endpoints().borrow().clone();
-                let flows = aggregator.take_flows(&assignments, &locals, clock.now());
+                let flows = aggregator.take_flows(&assignments, &locals, now());
                 // A send fails only if there is no reader. The loop then ends before the next batch.
                 drop(sender.send(Arc::new(flows)));
             }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_ebpf_loader::Hook;
-use skep_manager::Identity;
 use skep_model::Assignments;
 use tokio::sync::watch;
 
@@ -39,7 +38,21 @@ pub struct NetworkConfig {
     pub ingress_hook: Option<PathBuf>,
     /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS
     /// over TLS.
-    pub identity: watch::Receiver<Identity>,
+    pub identity: watch::Receiver<TlsIdentity>,
+}
+
+/// A certificate and its private key, in PEM.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct TlsIdentity {
+    pub cert_pem: String,
+    pub key_pem: String,
+}
+
+/// Leaves out the key, because debug output ends up in logs.
+impl std::fmt::Debug for TlsIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TlsIdentity").finish_non_exhaustive()
+    }
 }
 
 /// The desired state of this node's network. `agent/node/src/member/network.rs` builds it.

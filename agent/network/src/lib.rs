@@ -55,7 +55,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use driver::{Driver, DriverError};
 pub use error::NetworkError;
-pub use inputs::{DesiredNetworkState, NetworkConfig};
+pub use inputs::{DesiredNetworkState, NetworkConfig, TlsIdentity};
 pub use start::start;
 pub use teardown::{NetworkCleanup, remove_local_networks};
 

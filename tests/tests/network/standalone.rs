@@ -11,11 +11,10 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
-use skep_manager::Identity;
 use skep_model::{
     Assignments, AttachmentAssignment, EndpointAssignment, FloatingIpAssignment, IpamConfig,
     NetworkAssignment, NetworkAttachment, PeerAssignment, PortConfig, Protocol, PublishedServiceAssignment,
-    PublishedTask, Role, RowsSpec, ServiceAssignment, SwarmAssignment, TunnelKey,
+    PublishedTask, RowsSpec, ServiceAssignment, SwarmAssignment, TunnelKey,
 };
 use skep_network::io::nft;
 use skep_network::{DesiredNetworkState, Network, NetworkConfig};
@@ -59,20 +58,6 @@ pub fn tunnel() -> Result<()> {
     Ok(runtime.block_on(skep_wireguard::userspace_device::run(address, &socket))?)
 }
 
-/// Returns a dummy identity. Only DNS over TLS for outside clients presents a certificate.
-fn dummy_identity() -> Identity {
-    let text = String::new;
-    Identity {
-        node_id: text().into(),
-        cluster_id: Default::default(),
-        role: Role::Worker,
-        raft_id: 0,
-        cert_pem: text(),
-        key_pem: text(),
-        root_pem: text(),
-    }
-}
-
 async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Result<()> {
     let [state_dir, run_dir, plugins] = ["/var/lib/skep", "/run/skep", "/run/docker/plugins"].map(Path::new);
     let driver = skep_network::serve_driver(state_dir, run_dir, plugins).await?;
@@ -89,7 +74,8 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Resu
         hook: skep_host::options::Attach::Auto.hook(),
         memory: 0,
         ingress_hook: Some(PathBuf::from(super::floating_ip::HOOK)),
-        identity: watch::Sender::new(dummy_identity()).subscribe(),
+        // Only DNS over TLS for outside clients presents a certificate.
+        identity: watch::Sender::default().subscribe(),
     };
     items.put(SwarmAssignment {
         probe_key: vec![7; 32],

@@ -13,9 +13,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use skep_dns::zones::SERVER;
-use skep_manager::Identity;
 use skep_model::{Assignments, CertificateAssignment};
 use skep_routing::certificate::{self, Names, covers};
+
+use crate::inputs::TlsIdentity;
 
 /// The ALPN protocol name that DNS-over-TLS clients may send (RFC 7858, 3.1).
 const ALPN_PROTOCOL: &[u8] = b"dot";
@@ -36,7 +37,7 @@ struct CertificateCache {
 impl Certificates {
     /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot
     /// be used.
-    pub fn sync(&self, identity: &Identity, assignments: &Assignments) -> Option<String> {
+    pub fn sync(&self, identity: &TlsIdentity, assignments: &Assignments) -> Option<String> {
         let mut cache = self.0.write();
         let cache = &mut *cache;
         let zones = assignments.zones.keys();
@@ -128,14 +129,9 @@ mod tests {
     #[test]
     fn prefers_matching_gateway_certificate() {
         let (own, own_key) = self_signed("n1");
-        let identity = Identity {
-            node_id: "n1".into(),
-            cluster_id: Default::default(),
-            role: skep_model::Role::Worker,
-            raft_id: 0,
+        let identity = TlsIdentity {
             cert_pem: own.clone(),
             key_pem: own_key,
-            root_pem: String::new(),
         };
         let (wild, wild_key) = self_signed("*.swarm.lan");
         let mut items = Assignments::single(ZoneAssignment {

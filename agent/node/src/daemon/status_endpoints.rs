@@ -147,7 +147,8 @@ pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
 /// Subscribes to the observed flows, until the receiver is dropped.
 pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
-    let flows = network.flows(daemon.context.clock.clone()).await;
+    let clock = daemon.context.clock.clone();
+    let flows = network.flows(move || clock.now()).await;
     flows.map_err(|error| errors::error(503, chain(&error)))
 }
 

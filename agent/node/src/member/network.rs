@@ -12,7 +12,7 @@ use skep_manager::Identity;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::core::connectivity::messages::data_path_port;
 use skep_network::floating_ip::core::ended_tasks::ended_task_hashes;
-use skep_network::{DesiredNetworkState, Network, NetworkConfig};
+use skep_network::{DesiredNetworkState, Network, NetworkConfig, TlsIdentity};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -45,12 +45,15 @@ impl Channels {
 /// Runs until it is dropped. `is_new` means that the node has just joined.
 pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
     let feed = watch::Sender::new(DesiredNetworkState::default());
+    let tls_identity = watch::Sender::new(TlsIdentity::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
     context.driver.set_startup_error(None);
+    let mut identity = channels.identity.clone();
     let mut desired = channels.desired.clone();
     let mut statuses = channels.statuses.clone();
     let mut shutting_down = context.is_shutting_down.subscribe();
     loop {
+        publish(&tls_identity, to_tls_identity(&identity.borrow_and_update()));
         let is_shutting_down = *shutting_down.borrow_and_update();
         let current = desired.borrow_and_update().clone();
         let next = DesiredNetworkState {
@@ -72,7 +75,7 @@ pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
         });
         let mut retry_delay = None;
         if channels.network.borrow().is_none()
-            && let Some(config) = config(&context, &channels, &current, is_new)
+            && let Some(config) = config(&context, &channels, &current, &tls_identity, is_new)
         {
             let started = skep_network::start(config, context.driver.clone(), feed.subscribe()).await;
             let problem = started.as_ref().err().map(|failure| chain(failure));
@@ -87,6 +90,7 @@ pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
             }
         }
         tokio::select! {
+            Ok(()) = identity.changed() => {}
             Ok(()) = desired.changed() => {}
             Ok(()) = statuses.changed() => {}
             Ok(()) = shutting_down.changed() => {}
@@ -127,6 +131,7 @@ fn config(
     context: &AgentContext,
     channels: &Channels,
     desired: &DesiredState,
+    identity: &watch::Sender<TlsIdentity>,
     is_new: bool,
 ) -> Option<NetworkConfig> {
     let swarm = desired.assignments.swarm.as_ref()?;
@@ -144,6 +149,13 @@ fn config(
         is_new,
         data_path_port: data_path_port(&desired.assignments),
         ingress_hook: context.ingress_hook.clone(),
-        identity: channels.identity.clone(),
+        identity: identity.subscribe(),
     })
+}
+
+fn to_tls_identity(identity: &Identity) -> TlsIdentity {
+    TlsIdentity {
+        cert_pem: identity.cert_pem.clone(),
+        key_pem: identity.key_pem.clone(),
+    }
 }
