@@ -1,6 +1,9 @@
 //! Lists the third-party dependencies with their versions and licences, for `skep licences`. Also sets the
 //! linker options of release builds.
 
+#[path = "../../common/process/link_options.rs"]
+mod link_options;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::Path;
@@ -10,27 +13,11 @@ use std::{env, fs};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 fn main() -> Result<()> {
-    for file in ["build.rs", "Cargo.toml", "../../Cargo.lock"] {
+    for file in ["build.rs", "../../Cargo.lock"] {
         println!("cargo::rerun-if-changed={file}");
     }
-    if env::var("PROFILE")? == "release" && env::var("DEBUG")? == "false" {
-        drop_unwind_tables()?;
-    }
+    link_options::main()?;
     list_dependencies()
-}
-
-/// Release builds abort on panic and are packaged without symbols, so unwind tables would waste 5 MB. The
-/// linker must drop them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the
-/// program.
-fn drop_unwind_tables() -> Result<()> {
-    let script = Path::new(&env::var("OUT_DIR")?).join("no-unwind.ld");
-    fs::write(
-        &script,
-        "SECTIONS { /DISCARD/ : { *(.eh_frame) *(.gcc_except_table*) } } INSERT AFTER .text;",
-    )?;
-    println!("cargo::rustc-link-arg-bins=-Wl,--no-eh-frame-hdr");
-    println!("cargo::rustc-link-arg-bins=-T{}", script.display());
-    Ok(())
 }
 
 fn list_dependencies() -> Result<()> {

@@ -11,9 +11,9 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skep_client::endpoint::{Endpoint, HostOptions};
 use skep_client::output::Output;
 use skep_host::config::ConfigFile;
-use skep_host::logging::LogOptions;
 use skep_host::options;
 use skep_host::say_error;
+use skep_process::logging::LogOptions;
 
 pub mod alert;
 pub mod backup;

@@ -6,10 +6,12 @@ mod commands;
 use std::process::ExitCode;
 
 use skep_docker::socket::takeover;
+use skep_host::docker_socket;
 use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
-use skep_host::{docker_socket, logging, terminal};
 use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
+use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
+use skep_process::logging;
 
 use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
@@ -18,19 +20,12 @@ use crate::commands::{
     secret_versions, stack, stats, status, swarm, upgrade, version, volume,
 };
 
-/// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a
-/// quarter of a busy leader's.
+/// The allocator is mimalloc, because the C library's allocator took a quarter of a busy leader's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match parse().and_then(|cli| run(cli.command)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            terminal::error(format_args!("skep: {error:#}"));
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(parse().and_then(|cli| run(cli.command)))
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
@@ -111,21 +106,4 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Version => runtime.block_on(version::run()),
         Command::Ingress { command } => runtime.block_on(ingress::run(command)),
     }
-}
-
-/// Installs the process's TLS provider. Call this before anything that could pick another provider, because
-/// two providers in one process cause a panic.
-fn install_tls_provider() -> anyhow::Result<()> {
-    let chosen = rustls::crypto::ring::default_provider().install_default();
-    chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
-}
-
-/// Aborts the process on a panic, so that the agent is restarted instead of running half broken. The kernel
-/// keeps forwarding packets during the restart.
-fn abort_on_panic() {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        print(info);
-        std::process::abort();
-    }));
 }

@@ -8,10 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use skep_common::{FileContext, FileError, default_if_not_found};
-
-/// Paths inside the container.
-pub const PROGRAM: &str = "/program/skep";
-pub const SOCKET: &str = "/run/skep-gateway/feed.sock";
+use skep_model::gateway::{PROGRAM, SOCKET};
 
 const PROGRAM_NAME: &str = "skep";
 /// A link to the running binary. Unlike the binary's path, it stays valid when an upgrade replaces the file.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use skep_ebpf_loader::Hook;
 use skep_model::feature_level;
+use skep_process::logging::LogOptions;
 
-use crate::logging::LogOptions;
 use crate::setting::Setting;
 
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/skep";

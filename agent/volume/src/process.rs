@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use skep_host::logging;
+use skep_process::logging;
 use skep_storage::worker::Launcher;
 use tokio::process::Command;
 

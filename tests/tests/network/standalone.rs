@@ -46,7 +46,7 @@ pub fn tunnel() -> Result<()> {
             #[arg(long)]
             control: PathBuf,
             #[command(flatten)]
-            _log: skep_host::logging::LogOptions,
+            _log: skep_process::logging::LogOptions,
         },
     }
     let Command::Tunnel {

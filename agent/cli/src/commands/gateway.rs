@@ -12,13 +12,12 @@ use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task};
 use skep_client::json_accessors::text;
 use skep_client::output::Output;
-use skep_docker::gateway_files::{PROGRAM, SOCKET};
 use skep_gateway::io::{supervisor, worker};
-use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
-use skep_model::gateway::{IMAGE, NAME};
+use skep_model::gateway::{HTTP_PORT, HTTPS_PORT, IMAGE, NAME, PROGRAM, SOCKET};
 use skep_model::{Availability, NodeId};
 use skep_orchestrator::gateway::STRICT_LABEL;
+use skep_process::logging::LogOptions;
 use skep_routing::feed::Labels;
 use tokio::time::{Instant, sleep};
 
@@ -39,9 +38,6 @@ mod status;
 const EMAIL_LABEL: &str = "skep.gateway.email";
 const ACME_LABEL: &str = "skep.gateway.acme";
 const WILDCARDS_LABEL: &str = "skep.gateway.wildcards";
-/// The ports inside the container. They are unprivileged, because the gateway does not run as root.
-const HTTP_PORT: u16 = 8080;
-const HTTPS_PORT: u16 = 8443;
 /// How long a replaced gateway may keep serving its open connections.
 const DRAIN_TIMEOUT: &str = "10m";
 /// The gateway's user and group, which nothing else uses.

@@ -9,8 +9,8 @@ use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use skep_common::blocking::in_place;
-use skep_host::logging;
 use skep_model::gateway;
+use skep_process::logging;
 
 use super::create::CreateParams;
 use super::{Engine, EngineError, WRITE_TIMEOUT, with_timeout};

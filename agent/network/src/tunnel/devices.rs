@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::FileError;
-use skep_host::logging;
+use skep_process::logging;
 use skep_wireguard::device::{Change, DeviceStatus};
 use skep_wireguard::{control_socket, kernel, tun};
 use tokio::process::Command;

@@ -3,10 +3,9 @@
 
 use std::sync::OnceLock;
 
+use crate::sanitize::SanitizedStderr;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
-
-use crate::terminal::SanitizedStderr;
 
 pub const ENV_VAR: &str = "SKEP_LOG";
 

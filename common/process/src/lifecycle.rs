@@ -1,0 +1,36 @@
+//! What the `main` function of a program does at its start and at its end.
+
+use std::io::{Write, stderr};
+use std::process::ExitCode;
+
+use crate::sanitize::sanitize;
+
+/// Installs the process's TLS provider. Call this before anything that could pick another provider, because
+/// two providers in one process cause a panic.
+///
+/// # Errors
+/// Fails if a provider is installed already.
+pub fn install_tls_provider() -> anyhow::Result<()> {
+    let chosen = rustls::crypto::ring::default_provider().install_default();
+    chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
+}
+
+/// Aborts the process on a panic, so that it is restarted instead of running half broken. The kernel
+/// keeps forwarding packets during the restart.
+pub fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        std::process::abort();
+    }));
+}
+
+/// Prints the error, if there is one, and returns the exit code.
+pub fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = result else {
+        return ExitCode::SUCCESS;
+    };
+    // Ignore a failed write to standard error, because there is nowhere else to report it.
+    drop(writeln!(stderr(), "skep: {}", sanitize(&format!("{error:#}"))));
+    ExitCode::FAILURE
+}
