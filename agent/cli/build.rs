@@ -1,5 +1,5 @@
-//! Lists the third-party dependencies with their versions and licences, for `skep licences`. Also sets the
-//! linker options of release builds.
+//! Lists the third-party dependencies of all programs with their versions and licences, for `skep licences`.
+//! Also sets the linker options of release builds.
 
 #[path = "../../common/process/link_options.rs"]
 mod link_options;
@@ -12,6 +12,9 @@ use std::{env, fs};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
+/// The programs in Skep's package.
+const PROGRAMS: [&str; 2] = ["skep", "skep-gateway"];
+
 fn main() -> Result<()> {
     for file in ["build.rs", "../../Cargo.lock"] {
         println!("cargo::rerun-if-changed={file}");
@@ -21,7 +24,9 @@ fn main() -> Result<()> {
 }
 
 fn list_dependencies() -> Result<()> {
-    let mut dependencies = crates(&["--package", "skep", "--target", &env::var("TARGET")?])?;
+    let target = env::var("TARGET")?;
+    let packages = PROGRAMS.into_iter().flat_map(|program| ["--package", program]);
+    let mut dependencies = crates(&Vec::from_iter(packages.chain(["--target", &target])))?;
     let ebpf = ["--package", "skep-ebpf-programs", "--features", "kernel"];
     dependencies.extend(crates(
         &[&ebpf[..], &["--target", "bpfel-unknown-none"]].concat(),
@@ -55,8 +60,11 @@ fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
         .args(package_args)
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
     let tree = run(&mut cargo)?;
-    // Skip the workspace's own crates, whose lines have a path after the version.
-    let others = tree.lines().filter(|line| !line.contains(" (/"));
+    // Skip the workspace's own crates, whose lines have a path after the version. An empty line separates the
+    // trees of two packages.
+    let others = tree
+        .lines()
+        .filter(|line| !line.is_empty() && !line.contains(" (/"));
     let parse_line = |line: &str| {
         let mut fields = line.trim_end_matches(" (*)").splitn(3, ' ');
         let name = fields.next()?;

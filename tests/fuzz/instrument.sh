@@ -14,7 +14,7 @@ esac
 
 # Counters announce themselves to a function in src/coverage.rs. Programs without that crate get an empty function in its place.
 case " $* " in
-*" --test "* | *" --crate-name skep "*)
+*" --test "* | *" --crate-type bin "*)
     stub=$(mktemp --suffix=.o)
     trap 'rm -f "$stub"' EXIT
     echo '__attribute__((weak)) void __sanitizer_cov_8bit_counters_init(void) {}' | cc -x c -c -o "$stub" -

@@ -11,12 +11,11 @@ use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
 use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
 use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
-use skep_process::logging;
+use skep_process::{installed, logging};
 
-use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
     Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows,
-    ingress, licences, man_pages, metrics, net, network_test, parse, port_forward, ps, restore,
+    gateway, ingress, licences, man_pages, metrics, net, network_test, parse, port_forward, ps, restore,
     secret_versions, stack, stats, status, swarm, upgrade, version, volume,
 };
 
@@ -37,6 +36,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             logging::init(&options.log)?;
             install_tls_provider()?;
             abort_on_panic();
+            installed::open_all();
             runtime.block_on(skep_node::agent::run(options))
         }
         Command::Tunnel {
@@ -86,14 +86,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Migrate { command } => runtime.block_on(engine::run(command)),
         Command::Stack { command } => runtime.block_on(stack::run(command)),
         Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
-        Command::Gateway { command } => {
-            if let GatewayCommand::Run(log) | GatewayCommand::Work(log) = &command {
-                logging::init(log)?;
-                install_tls_provider()?;
-                abort_on_panic();
-            }
-            runtime.block_on(gateway::run(command))
-        }
+        Command::Gateway { command } => runtime.block_on(gateway::run(command)),
         Command::Explain(options) => runtime.block_on(explain::run(&options)),
         Command::Cron { command } => runtime.block_on(cron::run(command)),
         Command::Secret { command } => runtime.block_on(secret_versions::run(command)),

@@ -1,5 +1,5 @@
-//! Prepares the two directories that the gateway's container mounts. One holds this agent's binary, and the
-//! other holds the socket through which the gateway gets its routes.
+//! Prepares the two directories that the gateway's container mounts. One holds the program `skep-gateway`, and
+//! the other holds the socket through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -7,21 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skep_common::{FileContext, FileError, default_if_not_found};
+use skep_common::{FileContext, FileError, chain, default_if_not_found};
 use skep_model::gateway::{PROGRAM, SOCKET};
+use skep_process::installed::Program;
 
-const PROGRAM_NAME: &str = "skep";
+const AGENT_NAME: &str = "skep";
 /// A link to the running binary. Unlike the binary's path, it stays valid when an upgrade replaces the file.
 const RUNNING_BINARY: &str = "/proc/self/exe";
 
 /// Host directories of this node's gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayFiles {
-    /// Holds the binary. An upgrade replaces the binary, and the gateway notices that.
+    /// Holds the gateway's program. An upgraded agent replaces the program, and the gateway notices that.
     program_dir: PathBuf,
     /// Accessible only to root, because certificate keys pass through the socket.
     private_dir: PathBuf,
-    /// Serializes the installation of the binary.
+    /// Serializes the installation of programs.
     install_lock: Arc<Mutex<()>>,
 }
 
@@ -43,14 +44,31 @@ impl GatewayFiles {
         self.shared_dir().join("feed.sock")
     }
 
-    /// Creates the directories and installs this agent's binary, replacing an older one. Uses a hard link, or
-    /// a copy across file systems.
+    /// Creates the directories for the socket, and upgrades a running gateway to this agent's version. If
+    /// this agent has no program for the gateway, a running gateway keeps its own, and can still get routes.
+    ///
+    /// # Errors
+    /// A directory or the program cannot be written.
     pub fn prepare(&self) -> Result<(), FileError> {
-        self.install(Path::new(RUNNING_BINARY))
+        match Program::Gateway.open() {
+            Ok(program) => self.install(&program.link(), Program::Gateway.name()),
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "cannot install the gateway's program");
+                self.create_dirs()
+            }
+        }
     }
 
-    /// Returns a host path of this agent's binary. If the file has been replaced or removed, installs the
-    /// running binary and returns that path.
+    /// Creates the directories and installs the gateway's program, for a new container.
+    ///
+    /// # Errors
+    /// This agent has no program for the gateway, or a directory or the program cannot be written.
+    pub fn prepare_for_container(&self) -> anyhow::Result<()> {
+        Ok(self.install(&Program::Gateway.open()?.link(), Program::Gateway.name())?)
+    }
+
+    /// Returns a host path of this agent's binary, for the containers of `skep test`. If the file has been
+    /// replaced or removed, installs the running binary and returns that path.
     pub fn binary_path(&self) -> Result<PathBuf, FileError> {
         self.resolve_or_install(Path::new(RUNNING_BINARY))
     }
@@ -60,14 +78,11 @@ impl GatewayFiles {
         if path.is_file() {
             return Ok(path);
         }
-        self.install(link)?;
-        Ok(self.program_dir.join(PROGRAM_NAME))
+        self.install(link, AGENT_NAME)?;
+        Ok(self.program_dir.join(AGENT_NAME))
     }
 
-    /// Creates the directories, and installs the binary that `link` points to. `link` is a symlink in
-    /// `/proc`, such as [`RUNNING_BINARY`].
-    fn install(&self, link: &Path) -> Result<(), FileError> {
-        let _guard = self.install_lock.lock();
+    fn create_dirs(&self) -> Result<(), FileError> {
         for (dir, mode) in [
             (&self.program_dir, 0o755),
             (&self.private_dir, 0o700),
@@ -78,8 +93,16 @@ impl GatewayFiles {
                 .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
                 .on_file("create", dir)?;
         }
-        let installed = self.program_dir.join(PROGRAM_NAME);
-        let new = self.program_dir.join("skep.new");
+        Ok(())
+    }
+
+    /// Creates the directories, and installs the binary that `link` points to, replacing an older one. `link`
+    /// is a symlink in `/proc`, such as [`RUNNING_BINARY`]. Uses a hard link if possible, and a copy otherwise.
+    fn install(&self, link: &Path, name: &str) -> Result<(), FileError> {
+        let _guard = self.install_lock.lock();
+        self.create_dirs()?;
+        let installed = self.program_dir.join(name);
+        let new = installed.with_extension("new");
         if is_same_binary(link, &installed) {
             return Ok(());
         }
@@ -107,17 +130,17 @@ impl GatewayFiles {
     }
 }
 
-/// Whether the installed binary is the running one. Compares inodes, or size and mtime if the installed
+/// Whether the installed binary is the one at `source`. Compares inodes, or size and mtime if the installed
 /// binary is a copy.
-fn is_same_binary(current_exe: &Path, installed: &Path) -> bool {
+fn is_same_binary(source: &Path, installed: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
-    let (Ok(current_exe), Ok(installed)) = (fs::metadata(current_exe), fs::metadata(installed)) else {
+    let (Ok(source), Ok(installed)) = (fs::metadata(source), fs::metadata(installed)) else {
         return false;
     };
-    (current_exe.dev(), current_exe.ino()) == (installed.dev(), installed.ino())
-        || (current_exe.dev() != installed.dev()
-            && current_exe.len() == installed.len()
-            && current_exe.mtime() <= installed.mtime())
+    (source.dev(), source.ino()) == (installed.dev(), installed.ino())
+        || (source.dev() != installed.dev()
+            && source.len() == installed.len()
+            && source.mtime() <= installed.mtime())
 }
 
 #[cfg(test)]
@@ -125,6 +148,22 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     use super::*;
+
+    #[test]
+    fn the_container_finds_the_program_under_its_installed_name() {
+        assert!(Path::new(PROGRAM).ends_with(Program::Gateway.name()));
+    }
+
+    /// A test program has no `skep-gateway` beside it.
+    #[test]
+    fn a_missing_program_fails_a_new_container_but_not_the_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = GatewayFiles::new(&dir.path().join("state"), &dir.path().join("run"));
+        files.prepare().unwrap();
+        assert!(files.shared_dir().is_dir());
+        let error = files.prepare_for_container().unwrap_err().to_string();
+        assert!(error.ends_with("/skep-gateway is not installed"), "{error}");
+    }
 
     #[test]
     fn replaced_binary_is_still_installed() {

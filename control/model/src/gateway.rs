@@ -6,7 +6,7 @@ pub const IMAGE: &str = "skep-own:gateway";
 /// The name of the gateway's service.
 pub const NAME: &str = "skep-gateway";
 /// The gateway's program, inside the container.
-pub const PROGRAM: &str = "/program/skep";
+pub const PROGRAM: &str = "/program/skep-gateway";
 /// The agent's socket, inside the container.
 pub const SOCKET: &str = "/run/skep-gateway/feed.sock";
 /// The ports inside the container. They are unprivileged, because the gateway does not run as root.

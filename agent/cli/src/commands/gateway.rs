@@ -12,12 +12,10 @@ use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task};
 use skep_client::json_accessors::text;
 use skep_client::output::Output;
-use skep_gateway::io::{supervisor, worker};
 use skep_host::{say, say_error};
-use skep_model::gateway::{HTTP_PORT, HTTPS_PORT, IMAGE, NAME, PROGRAM, SOCKET};
+use skep_model::gateway::{HTTP_PORT, HTTPS_PORT, IMAGE, NAME, PROGRAM};
 use skep_model::{Availability, NodeId};
 use skep_orchestrator::gateway::STRICT_LABEL;
-use skep_process::logging::LogOptions;
 use skep_routing::feed::Labels;
 use tokio::time::{Instant, sleep};
 
@@ -76,12 +74,6 @@ pub enum GatewayCommand {
         #[command(subcommand)]
         command: DnsChallengeCommand,
     },
-    /// Run the gateway's supervisor, the first process in its container
-    #[command(hide = true)]
-    Run(LogOptions),
-    /// Serve requests; started by the supervisor
-    #[command(hide = true)]
-    Work(LogOptions),
 }
 
 /// The options of `skep gateway on`. Omitted options keep their current values.
@@ -139,22 +131,6 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
         GatewayCommand::Middleware { command } => routes::middleware(&command).await,
         GatewayCommand::Certificate { command } => certificate::run(command).await,
         GatewayCommand::DnsChallenge { command } => dns_challenge::run(command).await,
-        GatewayCommand::Run(log) => {
-            let options = supervisor::Options {
-                http: HTTP_PORT,
-                https: HTTPS_PORT,
-                program: PROGRAM.into(),
-                arguments: ["gateway", "work", "--log", &log.filter].map(Into::into).to_vec(),
-            };
-            Ok(supervisor::supervise(options).await?)
-        }
-        GatewayCommand::Work(_) => {
-            let options = worker::Options {
-                feed: SOCKET.into(),
-                ..worker::Options::default()
-            };
-            Ok(worker::run(options).await?)
-        }
     }
 }
 
@@ -253,7 +229,7 @@ fn default_spec() -> Value {
         "TaskTemplate": {
             "ContainerSpec": {
                 "Image": IMAGE,
-                "Command": [PROGRAM, "gateway", "run"],
+                "Command": [PROGRAM, "run"],
                 "User": USER,
                 "ReadOnly": true,
                 "CapabilityDrop": ["ALL"],

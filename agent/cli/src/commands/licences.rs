@@ -1,5 +1,5 @@
-//! `skep licences`: lists this program's third-party components with their versions, licences and source
-//! locations. `build.rs` generates the list. The full licence texts are in the package.
+//! `skep licences`: lists the third-party components of all of Skep's programs, with their versions,
+//! licences and source locations. `build.rs` generates the list. The full licence texts are in the package.
 
 use serde::Serialize;
 use skep_client::output::Format;

@@ -1,5 +1,5 @@
 //! Creates the images for `skep test` and the gateway (`skep-own:...`). The images are empty, because the
-//! containers mount the agent's program and the host's libraries. No registry is needed. An image is created
+//! containers mount one of Skep's programs and the host's libraries. No registry is needed. An image is created
 //! when a task needs it, and removed after its last task.
 
 use std::path::Path;
@@ -66,18 +66,18 @@ pub fn is_builtin(image: &str) -> bool {
     BUILTIN_IMAGES.contains(&image)
 }
 
-/// Mounts this agent's binary and the libraries that it needs into the container. A gateway container also
-/// gets its configuration socket.
+/// Mounts a program and the libraries that it needs into the container. A gateway container gets
+/// `skep-gateway` and its configuration socket. Other containers get this agent's binary.
 ///
 /// # Errors
-/// Fails if the binary's path is unknown, or if the gateway's files cannot be created.
+/// Fails if the program is missing, or if the gateway's files cannot be created.
 pub fn add_mounts(params: &mut CreateParams, files: &GatewayFiles) -> anyhow::Result<()> {
     let libraries = LIBRARIES.iter().filter(|path| Path::new(path).exists());
     let libraries = libraries.map(|path| format!("{path}:{path}:ro"));
     let host = params.body.host_config.get_or_insert_default();
     let binds = host.binds.get_or_insert_default();
     if params.body.image.as_deref() == Some(gateway::IMAGE) {
-        in_place(|| files.prepare())?;
+        in_place(|| files.prepare_for_container())?;
         binds.extend(files.binds());
         inherit_log_filter(params.body.env.get_or_insert_default());
     } else {

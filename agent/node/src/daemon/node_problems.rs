@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use skep_common::blocking::in_place;
-use skep_common::checksummed_file;
+use skep_common::{chain, checksummed_file};
 use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::{AgentReport, MemberInfo};
@@ -19,6 +19,7 @@ use skep_model::api::finding::Finding;
 use skep_network::core::connectivity::messages::data_path_port;
 use skep_network::core::problems::Problem;
 use skep_network::core::{peer_addresses, tunnel};
+use skep_process::installed::Program;
 
 use super::{Daemon, State, warnings};
 use crate::core::condition::Component;
@@ -198,9 +199,18 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
 /// Builds the response for `skep doctor`.
 pub fn agent_report(daemon: &Daemon) -> AgentReport {
     AgentReport {
-        findings: findings(daemon),
+        findings: [findings(daemon), program_findings()].concat(),
         member: daemon.channels().and_then(|channels| member_info(&channels)),
     }
+}
+
+/// Lists the programs that the agent cannot start. `skep status` omits them, because a node that does not use
+/// their features is healthy.
+fn program_findings() -> Vec<Finding> {
+    let remedy = "finish or repeat the installation of Skep, and then run systemctl restart skep";
+    let errors = in_place(|| Program::ALL.map(|program| program.open().err()));
+    let finding = |error| Finding::warning("programs", chain(&error), remedy);
+    errors.into_iter().flatten().map(finding).collect()
 }
 
 /// Returns `None` until the managers have sent this node's swarm assignment.

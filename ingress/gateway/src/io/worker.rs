@@ -63,7 +63,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
-            feed: PathBuf::from("/run/skep-gateway/feed.sock"),
+            feed: skep_model::gateway::SOCKET.into(),
             drain_timeout: Duration::from_secs(3600),
             max_connections_per_client: 1000,
             memory: memory_limit(),

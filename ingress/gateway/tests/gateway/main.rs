@@ -20,6 +20,6 @@ mod proxy_protocol;
 mod requests;
 mod upgrade;
 
-/// The tests of the gateway's memory need the allocator of the program `skep`.
+/// The tests of the gateway's memory need the allocator of the program `skep-gateway`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -42,7 +42,7 @@ impl Worker {
         if builtin_images::is_builtin(&task.spec.container.image)
             && let Err(error) = builtin_images::add_mounts(&mut creation, &self.gateway)
         {
-            return Err(rejected(format!("find the program of this agent: {error}")));
+            return Err(rejected(format!("mount the task's program: {error:#}")));
         }
         let mounts = &task.spec.container.mounts;
         self.engine
