@@ -1,16 +1,12 @@
-//! Backs up directories to a restic repository, and restores them. Every function here blocks.
+//! The parts of a backup that do not depend on the repository's format. `agent/volume-worker/` reads and
+//! writes the repository. Every function here blocks.
 //!
-//! `restic` is the only module that uses the library `rustic_core`. It accesses the repository through a
-//! [`Storage`], reads directories through `source_files.rs`, and writes directories through
-//! `restore_writer.rs`. `retention.rs` decides which backups are kept.
+//! [`source_files`] reads the directories for a backup, and [`restore_writer`] writes them for a restore.
 
 mod backup_metadata;
-mod restic;
-mod restore_writer;
-mod retention;
-mod source_files;
-mod storage;
+mod protocol;
+pub mod restore_writer;
+pub mod source_files;
 
-pub use backup_metadata::{Activity, Backup, Identity, VolumeDir};
-pub use restic::Repository;
-pub use storage::{DirStorage, Storage};
+pub use backup_metadata::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
+pub use protocol::{Work, WorkRequest};

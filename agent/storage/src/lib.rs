@@ -10,7 +10,7 @@
 //! target's existing data.
 //!
 //! [`replication`] maintains a standby copy on another node, which is always a consistent snapshot and has a
-//! history. [`backups`] stores directories in a restic repository.
+//! history. [`backups`] reads and writes directories for backups.
 //!
 //! The receiver does not trust the sender, and the sender does not trust the program that writes to the
 //! directory. `io/root_dir.rs` opens all files, and never follows a symbolic link or enters a mount.
@@ -26,6 +26,8 @@ pub mod replication;
 mod sender;
 pub mod worker;
 
+pub use self::core::entry::{Entry, Kind, Time};
+pub use self::core::wire::{Attributes, Xattr};
 pub use error::Error;
 pub use io::disk_usage::{DirSize, DiskSpace, disk_space, measure, mount_id};
 pub use options::Options;

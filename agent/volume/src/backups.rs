@@ -5,19 +5,17 @@
 //! - `save.rs`, `restore.rs` and `trial_restore.rs` implement backups, restores and restore tests.
 //!   `job_context.rs` holds their shared context.
 //! - `other_swarms.rs` finds the volumes of a lost swarm.
-//! - All work on the repository runs in a separate process (`worker_client.rs`, `worker.rs`, `s3.rs`), and so
-//!   does the freeze (`freezer.rs`).
+//! - All work on the repository runs in a separate process (`worker_client.rs`), and so does
+//!   the freeze (`freezer.rs`).
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
 mod job_context;
 pub mod other_swarms;
 mod restore;
-mod s3;
 mod save;
 pub(crate) mod scratch;
 mod trial_restore;
-pub mod worker;
 pub(crate) mod worker_client;
 
 use std::sync::Arc;
@@ -32,6 +30,7 @@ use skep_model::{
     Assignments, ReportVolumeJob, StringEnum, VolumeJobAssignment, VolumeJobKind, VolumeJobPhase,
 };
 use skep_orchestrator::volume::backups::schedule;
+use skep_storage::backups::Work;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -42,7 +41,6 @@ use crate::report::report;
 use crate::task_set::TaskSet;
 use job_context::Job;
 use scratch::Scratch;
-use worker_client::Work;
 
 /// How often the leader checks for backups that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -151,7 +149,7 @@ async fn run_job(job: Job) {
 async fn prune(job: &Job) -> Result<String, VolumeError> {
     job.report_step("removing old backups");
     let work = Work::Prune {
-        swarm: job.context.cluster_id.clone(),
+        swarm: job.context.cluster_id.to_string(),
         now: job.context.clock.now(),
         keep: job.assignment().recorded,
     };

@@ -82,6 +82,9 @@ mod tests {
         assert_eq!(licence("wireguard-control"), "LGPL-2.1-or-later");
         // Only the eBPF programs have this one.
         assert_eq!(licence("aya-ebpf"), "MIT OR Apache-2.0");
+        // Only the other programs have these.
+        licence("pingora-core");
+        licence("rustic_core");
         licence("rust-std");
         assert!(
             parts

@@ -20,8 +20,6 @@ use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::volumes::{ReplicationInfo, VolumeInfo, VolumeList, VolumeRemoved};
 use skep_model::{SECOND, VolumeJobKind};
-use skep_process::logging::{self, LogOptions};
-use skep_volume::backups::worker;
 use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
@@ -113,12 +111,6 @@ pub enum VolumeCommand {
     Prune,
     /// List the current and the recent backups, restores and tests
     Jobs(Output),
-    /// Work on the repository of backups; started by the agent
-    #[command(hide = true)]
-    Work,
-    /// Send, receive or measure the contents of volumes; started by the agent
-    #[command(hide = true)]
-    Transfer(LogOptions),
     /// Renew the leases of volumes, and freeze tasks whose lease has expired; started by the agent
     #[command(hide = true)]
     Watchdog { state_dir: PathBuf, run_dir: PathBuf },
@@ -189,11 +181,6 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Jobs(output) => output
             .output
             .print_unsorted(jobs::fetch_all().await?, jobs::format_jobs)?,
-        VolumeCommand::Work => worker::run().await?,
-        VolumeCommand::Transfer(log) => {
-            logging::init(&log)?;
-            skep_storage::worker::serve_transfer().await?;
-        }
         VolumeCommand::Freeze {
             milliseconds,
             freezer_files,

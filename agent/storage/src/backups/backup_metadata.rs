@@ -41,7 +41,7 @@ pub struct Identity {
 impl Identity {
     /// Encodes the identity as `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic
     /// separates tags by commas.
-    pub(super) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         let users = self.users.join("+");
         format!(
             "{}:{}:{}:{users}:{}",
@@ -49,7 +49,7 @@ impl Identity {
         )
     }
 
-    pub(super) fn decode(text: &str) -> Option<Identity> {
+    pub fn decode(text: &str) -> Option<Identity> {
         let mut fields = text.splitn(5, ':');
         Some(Identity {
             id: fields.next()?.to_string(),
@@ -106,7 +106,7 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub(super) fn add(&self, bytes: usize) {
+    pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.steps.fetch_add(1, Ordering::Relaxed);
     }

@@ -22,11 +22,11 @@ impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for T {}
 /// Starts worker processes. The wrapped function builds the command to run, which must call
 /// [`serve_transfer`](super::serve_transfer).
 #[derive(Clone, Copy)]
-pub struct Launcher(pub fn() -> Command);
+pub struct Launcher(pub fn() -> Result<Command, Error>);
 
 impl Launcher {
     fn spawn(self, stream: impl Stream) -> Result<Process, Error> {
-        Process::spawn(self.0(), stream)
+        Process::spawn(self.0()?, stream)
     }
 
     async fn run<T: DeserializeOwned>(

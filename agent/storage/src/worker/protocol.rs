@@ -1,4 +1,4 @@
-//! The messages between a worker and its parent. Both run the same program, so there is no version.
+//! The messages between a worker and its parent. Both come from one build, so there is no version.
 
 use std::path::PathBuf;
 

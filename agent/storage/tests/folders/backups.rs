@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_storage::Error;
-use skep_storage::backups::{Backup, DirStorage, Identity, Repository, Storage, VolumeDir};
+use skep_storage::backups::{Backup, Identity, VolumeDir};
+use skep_volume_worker::{DirStorage, Repository, Storage};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::file_types::EVERYTHING;

@@ -15,14 +15,14 @@ use skep_orchestrator::volume::backups::policy::Policy;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover::recovery_advice;
 use skep_orchestrator::volume_data::{backup_labels, local_volumes};
-use skep_storage::backups::Backup;
+use skep_storage::backups::{Backup, Work};
 
 use super::requests::{
     Body, GetRepository, JobRow, ListBackups, ListJobs, ListReplications, ProbeResult, RemoveRepository,
     ReplicationBody, RepositoryConfig, RepositoryInfo, Request, SetRepository, StartJob, VolumeLocation,
 };
 use crate::backups::other_swarms;
-use crate::backups::worker_client::{Work, run_worker};
+use crate::backups::worker_client::run_worker;
 use crate::identity::choose_command as choices;
 use crate::replication::user_commands as replication;
 

@@ -3,10 +3,11 @@
 
 use serde::de::DeserializeOwned;
 use skep_model::{ReportVolumeJob, VolumeJobAssignment};
+use skep_storage::backups::Work;
 use tokio::sync::watch;
 
 use super::scratch::Scratch;
-use super::worker_client::{Work, run_worker};
+use super::worker_client::run_worker;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::freezer::Freezer;

@@ -13,12 +13,12 @@ use async_trait::async_trait;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, disk};
 use skep_model::{ReportVolumeJob, VolumeJobAssignment, VolumeJobPhase};
+use skep_storage::backups::Work;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::job_context::Job;
 use super::scratch::ensure_no_symlink_mounts;
-use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::local::paths::{RetainReason, VolumePaths, exists, rename};
 use crate::replication::source_io;

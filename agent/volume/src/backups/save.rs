@@ -10,14 +10,13 @@ use futures_util::future::{join_all, try_join_all};
 use skep_common::blocking::in_place;
 use skep_docker::engine::backup_support::{hidden_volume, service_id};
 use skep_orchestrator::volume_data::backup_labels::{MAX_PAUSE, PRE_BACKUP_COMMAND};
-use skep_storage::backups::{Backup, Identity, VolumeDir};
+use skep_storage::backups::{Backup, Identity, VolumeDir, Work};
 use skep_storage::worker::Sender;
 use skep_storage::{Error, Options, Progress};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::job_context::Job;
-use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::freezer::freezer_files_of;
 use crate::local::paths::transfer_path;

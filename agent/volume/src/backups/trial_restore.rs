@@ -15,11 +15,10 @@ use skep_docker::engine::backup_support::service_id;
 use skep_docker::engine::create::CreateParams;
 use skep_model::VolumeJobId;
 use skep_orchestrator::volume_data::bind_mounts::is_within;
-use skep_storage::backups::VolumeDir;
+use skep_storage::backups::{VolumeDir, Work};
 use tokio::time::{Instant, sleep};
 
 use super::job_context::Job;
-use super::worker_client::Work;
 use crate::error::VolumeError;
 use crate::local::path_safety::has_symlink_component;
 

@@ -22,11 +22,12 @@ use skep_model::{
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_orchestrator::volume_data::records::verify_on_node::{Step, step};
+use skep_storage::backups::Work;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 
 use crate::backups::scratch::{Scratch, ensure_no_symlink_mounts};
-use crate::backups::worker_client::{Work, run_worker};
+use crate::backups::worker_client::run_worker;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::local::paths::{RetainReason, rename};

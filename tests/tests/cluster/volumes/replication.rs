@@ -80,7 +80,7 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
     result.and(skep(any, "volume replication off --yes").map(drop))?;
     // A standby node that is killed while its copy is dropped keeps that copy for a day.
     for node in fixture.nodes().iter().filter(|_| rounds == 0) {
-        let script = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
+        let script = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume-worker.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
         wait::every(
             POLL_INTERVAL,
             "the end of copies and child processes",
@@ -131,7 +131,7 @@ fn go_back(fixture: &Fixture) -> Result<()> {
 /// Checks the limits of the node's transfer worker, and aborts it as a failed allocation would.
 fn crash_worker(node: &Node) -> Result<()> {
     // The node has its own PID namespace.
-    let script = "cd $(dirname $(grep -las 'volume.tr[a]nsfer' /proc/[0-9]*/cmdline | tail -n 1))
+    let script = "cd $(dirname $(grep -las 'volume-worker.tr[a]nsfer' /proc/[0-9]*/cmdline | tail -n 1))
         grep 'Max data size *[0-9]' limits
         grep -x 500 oom_score_adj
         kill -ABRT ${PWD##*/}";

@@ -18,14 +18,13 @@ use reqwest::{Body, Client, StatusCode, Url};
 use rusty_s3::signing::sign;
 use rusty_s3::{Bucket, Method, UrlStyle};
 use serde::Deserialize;
-use skep_host::error_format::chain;
-use skep_http_client::HttpError;
+use skep_http_client::{HttpError, chain};
 use skep_model::RepositoryAssignment;
-use skep_storage::backups::Storage;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use self::credentials::Provider;
+use crate::storage::Storage;
 
 /// A request may take this long, plus the time that its data takes at [`MIN_BYTES_PER_SECOND`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

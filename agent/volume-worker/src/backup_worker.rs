@@ -1,5 +1,5 @@
-//! `skep volume work`: the process that reads and writes the repository for the agent. `worker_client.rs`
-//! starts it.
+//! `skep-volume-worker backup`: the process that reads and writes the repository for the agent.
+//! `agent/volume/src/backups/worker_client.rs` starts it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,14 +9,15 @@ use prost::Message;
 use serde_json::{Value, json};
 use skep_common::blocking::blocking;
 use skep_model::RepositoryAssignment;
-use skep_storage::backups::{Activity, DirStorage, Repository, Storage};
+use skep_storage::backups::{Activity, Work, WorkRequest};
 use skep_storage::worker::{Channel, serve};
 use skep_storage::{Error, Options};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::s3::S3;
-use super::worker_client::{Work, WorkRequest};
+use crate::restic::Repository;
+use crate::storage::{DirStorage, Storage};
 
 /// How often progress is reported. Each report becomes an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use rusty_s3::Credentials;
 use serde::Deserialize;
-use skep_host::error_format::chain;
-use skep_http_client::HttpError;
+use skep_http_client::{HttpError, chain};
 use skep_model::RepositoryAssignment;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

@@ -23,16 +23,15 @@ use rustic_core::{
     PruneOptions, ReadBackend, RepositoryBackends, RepositoryOptions,
 };
 use serde_json::json;
+use skep_storage::Error;
+use skep_storage::backups::restore_writer::Sink;
+use skep_storage::backups::{Activity, Backup, Identity, VolumeDir, backup_path, source_files, volume_at};
 
 use self::backend::{Backend, storage_path};
 use self::file_reader::Files;
 use self::metadata::{node_kind, to_attributes};
-use super::backup_metadata::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
-use super::restore_writer::Sink;
 use super::retention::expired;
-use super::source_files;
 use super::storage::Storage;
-use crate::error::Error;
 
 /// The tag that marks Skep's snapshots. Snapshots without it come from other tools.
 const SWARM_TAG: &str = "skep-swarm=";
@@ -341,7 +340,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::backups::storage::DirStorage;
+    use crate::storage::DirStorage;
 
     fn storage(dir: &Path) -> Box<dyn Storage> {
         Box::new(DirStorage(dir.to_path_buf()))

@@ -7,11 +7,8 @@ use std::path::Path;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use serde_json::json;
-
-use crate::backups::source_files::SourceFile;
-use crate::core::entry::{Kind, Time};
-use crate::core::wire::{Attributes, Xattr};
-use crate::error::Error;
+use skep_storage::backups::source_files::SourceFile;
+use skep_storage::{Attributes, Error, Kind, Time, Xattr};
 
 /// The setuid, setgid and sticky bits, each as a pair of its Linux and its Go value. restic stores the mode
 /// as Go's `fs.FileMode`.

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-
-use super::backup_metadata::Backup;
+use skep_storage::backups::Backup;
 
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
 /// All backups younger than this are kept, so that a backup from before a risky change survives the next
@@ -58,8 +57,10 @@ pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Back
 
 #[cfg(test)]
 mod tests {
+
+    use skep_storage::backups::Identity;
+
     use super::*;
-    use crate::backups::backup_metadata::Identity;
 
     /// Saturday, 26 December 2026, at noon.
     const NOW: i64 = 20_813 * DAY + DAY / 2;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rustic_core::{ReadSource, ReadSourceEntry, ReadSourceOpen, RusticResult};
+use skep_storage::Error;
+use skep_storage::backups::source_files::SourceFile;
 
 use super::backend::Backend;
 use super::metadata::to_restic_node;
-use crate::backups::source_files::SourceFile;
-use crate::error::Error;
 
 /// The files of the backup in progress.
 pub struct Files(pub Arc<Vec<SourceFile>>, pub Arc<Backend>);

@@ -7,10 +7,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use skep_storage::Error;
+use skep_storage::backups::Activity;
 
-use crate::backups::backup_metadata::Activity;
-use crate::backups::storage::Storage;
-use crate::error::Error;
+use crate::storage::Storage;
 
 /// The library's storage backend. It also holds the state that the library's threads share.
 pub struct Backend {

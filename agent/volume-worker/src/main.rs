@@ -1,0 +1,36 @@
+//! The entry point of `skep-volume-worker`. `agent/volume/src/process.rs` starts it.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use skep_process::lifecycle::exit_code;
+use skep_process::logging::{self, LogOptions};
+use skep_volume_worker::backup_worker;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Works on the contents of volumes; started by Skep's agent.
+#[derive(Debug, Parser)]
+#[command(version)]
+enum Command {
+    /// Work on the repository of backups
+    Backup,
+    /// Send, receive or measure the contents of volumes
+    Transfer(LogOptions),
+}
+
+fn main() -> ExitCode {
+    exit_code(run(Command::parse()))
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    match command {
+        Command::Backup => runtime.block_on(backup_worker::run()),
+        Command::Transfer(log) => {
+            logging::init(&log)?;
+            Ok(runtime.block_on(skep_storage::worker::serve_transfer())?)
+        }
+    }
+}
