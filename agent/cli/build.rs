@@ -13,7 +13,7 @@ use std::{env, fs};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The programs in Skep's package.
-const PROGRAMS: [&str; 3] = ["skep", "skep-gateway", "skep-volume-worker"];
+const PROGRAMS: [&str; 4] = ["skep", "skep-gateway", "skep-migrate", "skep-volume-worker"];
 
 fn main() -> Result<()> {
     for file in ["build.rs", "../../Cargo.lock"] {

@@ -32,6 +32,7 @@ mod labeled_secrets;
 pub mod licences;
 pub mod man_pages;
 pub mod metrics;
+pub mod migrate;
 pub mod network_policy;
 pub mod network_test;
 pub mod port_forward;
@@ -157,7 +158,7 @@ pub enum Command {
     /// Migrate a running or a dead swarm from Docker's Swarm mode
     Migrate {
         #[command(subcommand)]
-        command: skep_migrate::engine::MigrateCommand,
+        command: skep_migrate_common::command::MigrateCommand,
     },
     /// Finish an upgrade of the swarm to a new version of Skep
     Upgrade {

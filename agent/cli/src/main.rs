@@ -8,15 +8,14 @@ use std::process::ExitCode;
 use skep_docker::socket::takeover;
 use skep_host::docker_socket;
 use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
-use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
 use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
 use skep_process::{installed, logging};
 
 use crate::commands::{
     Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows,
-    gateway, ingress, licences, man_pages, metrics, net, network_test, parse, port_forward, ps, restore,
-    secret_versions, stack, stats, status, swarm, upgrade, version, volume,
+    gateway, ingress, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps,
+    restore, secret_versions, stack, stats, status, swarm, upgrade, version, volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a quarter of a busy leader's CPU time.
@@ -83,7 +82,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Swarm { command } => runtime.block_on(swarm::run(command)),
         Command::Backup(options) => runtime.block_on(backup::run(options)),
         Command::Restore(options) => runtime.block_on(restore::run(options)),
-        Command::Migrate { command } => runtime.block_on(engine::run(command)),
+        Command::Migrate { .. } => migrate::run(),
         Command::Stack { command } => runtime.block_on(stack::run(command)),
         Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
         Command::Gateway { command } => runtime.block_on(gateway::run(command)),

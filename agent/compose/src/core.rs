@@ -1,8 +1,9 @@
 //! The pure steps of a deployment: read the project, translate it, compare it with the swarm, and evaluate
-//! the progress of each service.
+//! the progress of each service. `export` does the reverse, and turns a running stack into a stack file.
 
 pub mod desired_stack;
 pub mod diff;
+pub mod export;
 pub mod image;
 pub mod plan;
 pub mod progress;

@@ -1,4 +1,4 @@
-//! `skep stack deploy`: deploys a Compose project as a stack.
+//! `skep stack deploy`: deploys a Compose project as a stack. [`export`] implements `skep stack export`.
 //!
 //! This crate has no parser for Compose files. `docker compose config` resolves variables, includes, profiles
 //! and overrides, and `core/translate.rs` turns its output into specs. `deploy.rs` has the steps of a
@@ -10,5 +10,6 @@ mod io;
 mod options;
 mod rollout;
 
+pub use self::core::export::export;
 pub use deploy::run;
 pub use options::Options;

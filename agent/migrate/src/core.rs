@@ -1,10 +1,9 @@
 //! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for
-//! users. `export` turns a running stack into a stack file.
+//! users.
 
 pub(crate) mod baseline;
 pub(crate) mod decrypt;
 pub(crate) mod downtime;
-pub mod export;
 pub(crate) mod firewall;
 pub(crate) mod forwarded_ports;
 pub(crate) mod import;

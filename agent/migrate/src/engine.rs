@@ -1,10 +1,11 @@
-//! `skep migrate`: defines the subcommands, and implements `plan` and `status`.
+//! `skep migrate`: runs the subcommands, and implements `plan` and `status`.
 //!
 //! - `engine/single_host.rs` and `engine/single_host_undo.rs` implement `run` and `undo` for one host.
 //! - `engine/multi_host.rs` implements the commands for several hosts.
 //! - `engine/disaster_recovery.rs` implements `leave`, `rescue` and `release`.
 
 mod agent_api;
+mod consent;
 mod disaster_recovery;
 mod docker_daemon;
 mod downtime_probe;
@@ -14,7 +15,6 @@ mod engine_api;
 mod host_firewall;
 mod inventory;
 mod multi_host;
-mod options;
 mod prune_holds;
 mod retry;
 mod single_host;
@@ -28,90 +28,16 @@ mod verify;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use skep_client::restore::AddressArgs;
 use skep_host::io::system::hostname;
 use skep_host::say;
+use skep_migrate_common::command::{MigrateCommand, SourceOptions, SshOptions};
 use skep_model::recovery_requests::AddressOptions;
 
 use self::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
-use self::multi_host::{MigrationRecord, SshOptions};
-use self::options::{ConsentOptions, SourceOptions, UndoOptions};
+use self::multi_host::MigrationRecord;
 use self::swarm_dir_reader::SwarmReader;
 use crate::core::plan_output;
 use crate::core::translate::node_named;
-
-#[derive(Debug, clap::Subcommand)]
-pub enum MigrateCommand {
-    /// Show what would be migrated, and what would differ. Changes nothing, and needs no agent
-    Plan {
-        /// A manager's /var/lib/docker/swarm, or a copy of it [default: that of this host]
-        #[arg(value_name = "DIR")]
-        dir: Option<PathBuf>,
-        #[command(flatten)]
-        source: SourceOptions,
-        #[command(flatten)]
-        ssh: SshOptions,
-    },
-    /// Migrate this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
-    Run {
-        /// Migrate this host next, then stop [default: migrate all hosts]
-        host: Option<String>,
-        #[command(flatten)]
-        ssh: SshOptions,
-        #[command(flatten)]
-        source: SourceOptions,
-        #[command(flatten)]
-        consent: ConsentOptions,
-        #[command(flatten)]
-        addresses: AddressArgs,
-    },
-    /// Show the progress of a migration, and what runs where
-    Status {
-        /// Read the unlock key of the old swarm from this file, instead of from standard input
-        #[arg(long, value_name = "FILE")]
-        key_file: Option<PathBuf>,
-        #[command(flatten)]
-        ssh: SshOptions,
-    },
-    /// Serve the requests of a `skep migrate` that runs on another host
-    #[command(hide = true)]
-    Serve,
-    /// Go back to Docker Swarm, keeping the changes made since `skep migrate run`
-    Undo {
-        #[command(flatten)]
-        options: UndoOptions,
-        #[command(flatten)]
-        ssh: SshOptions,
-    },
-    /// Create a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
-    Rescue {
-        /// A copy of a manager's /var/lib/docker/swarm
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
-        /// The old node whose place this host takes, by name or id [default: the node with this host's name,
-        /// else none]
-        #[arg(long = "as", value_name = "NODE")]
-        node: Option<String>,
-        #[command(flatten)]
-        source: SourceOptions,
-        #[command(flatten)]
-        consent: ConsentOptions,
-        #[command(flatten)]
-        addresses: AddressArgs,
-    },
-    /// Before a rescue: protect this host's volumes and images from pruning, and leave its swarm
-    Leave {
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        yes: bool,
-    },
-    /// After a rescue: stop protecting this host's volumes and images from pruning
-    Release {
-        /// Do not prompt for confirmation
-        #[arg(short, long)]
-        yes: bool,
-    },
-}
 
 /// # Errors
 /// Fails if the old swarm cannot be read, the user declines, or a step fails.
@@ -178,7 +104,8 @@ async fn ensure_no_foreign_migration() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() || MigrationRecord::path(&docker_swarm_dir().await).exists() {
         return Ok(());
     }
-    crate::port_forwarding::migration_notice()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
+    skep_migrate_common::port_forwarding::migration_notice()?
+        .map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
 }
 
 async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 //! the API socket.
 //!
 //! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
-//! `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
+//! `skep migrate` (`agent/migrate-common/src/port_forwarding.rs`).
 
 use std::convert::Infallible;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -26,7 +26,7 @@ use skep_host::error_format::chain;
 use skep_host::io::{process_memory, system, systemd};
 use skep_host::options::Options;
 use skep_manager::Clock;
-use skep_migrate::port_forwarding;
+use skep_migrate_common::port_forwarding;
 use skep_monitoring::DataRoot;
 use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;

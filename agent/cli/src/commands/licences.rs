@@ -83,6 +83,7 @@ mod tests {
         // Only the eBPF programs have this one.
         assert_eq!(licence("aya-ebpf"), "MIT OR Apache-2.0");
         // Only the other programs have these.
+        licence("crypto_secretbox");
         licence("pingora-core");
         licence("rustic_core");
         licence("rust-std");

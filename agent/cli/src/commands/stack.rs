@@ -1,12 +1,12 @@
 //! `skep stack deploy` and `skep stack export`. `agent/compose` deploys a project, and
-//! `agent/migrate/src/core/export.rs` builds the exported file.
+//! `agent/compose/src/core/export.rs` builds the exported file.
 
 use anyhow::Context;
 use clap::Subcommand;
 use serde_json::Value;
 use skep_client::get;
+use skep_compose::export;
 use skep_host::{say, say_error};
-use skep_migrate::core::export::export;
 
 #[derive(Debug, Subcommand)]
 pub enum StackCommand {

@@ -9,7 +9,7 @@ use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
-use skep_migrate::port_forwarding::{self, redeploy_check};
+use skep_migrate_common::port_forwarding::{self, redeploy_check};
 use skep_model::api::finding::Finding;
 use skep_model::api::status::{Count, Status, SwarmStatus};
 

@@ -12,9 +12,9 @@ pub mod rule;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
+use skep_migrate_common::allow_rule::AllowRule;
 use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum, allow_list};
 use skep_network::core::address_set::{AddressSet, NOBODY};
 use skep_orchestrator::state::{networks_of, uses_ingress};
@@ -22,29 +22,6 @@ use skep_orchestrator::state::{networks_of, uses_ingress};
 use self::host::{Filter, Port};
 pub use self::host::{HostRules, Listings};
 use super::swarmkit::{OldService, OldSwarm};
-
-/// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct AllowRule {
-    /// The service's name. `None` sets the default for all other services.
-    pub service: Option<String>,
-    /// A valid value of the label `skep.ingress.allow`.
-    pub networks: String,
-}
-
-impl FromStr for AllowRule {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<AllowRule, String> {
-        let (service, networks) = match text.split_once('=') {
-            Some((service, networks)) => (Some(service.to_string()), networks),
-            None => (None, text),
-        };
-        allow_list::parse(networks)?;
-        let networks = networks.to_string();
-        Ok(AllowRule { service, networks })
-    }
-}
 
 /// The result of translating the rules of all hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

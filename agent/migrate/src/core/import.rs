@@ -4,15 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use skep_migrate_common::port_forwarding::redeploy_check::on_both_sides;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
-    #[error(
-        "the service {0} is in both Docker Swarm and Skep, because it was deployed on the wrong side. Remove the copy that was \
-         deployed last"
-    )]
+    #[error("{}", on_both_sides(.0))]
     OnBothSides(String),
     #[error("Skep's swarm refuses the {what}: {reason}")]
     Refused { what: String, reason: String },

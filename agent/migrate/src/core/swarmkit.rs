@@ -15,11 +15,12 @@ mod task;
 
 use std::collections::BTreeMap;
 
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 
 pub use self::service::OldService;
 pub use self::task::OldTask;
-use super::loss_notes::{Loss, Notes};
+use super::loss_notes::Notes;
 use super::protobuf::{self, FieldIssue, Message};
 use super::swarmkit_store::{Kind, Store, title};
 

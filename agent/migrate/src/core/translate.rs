@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use skep_migrate_common::loss::Loss;
 use skep_model::feature_level;
 use skep_model::*;
 use skep_orchestrator::backup_file::Backup;
@@ -24,7 +25,7 @@ pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_allocated_ports;
 use super::firewall::{self, Firewall};
-use super::loss_notes::{Loss, Notes};
+use super::loss_notes::Notes;
 use super::network_differences;
 use super::service_requirements::is_global;
 use super::swarmkit::OldSwarm;

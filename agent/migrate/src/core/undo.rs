@@ -13,6 +13,7 @@ mod step;
 
 use std::collections::BTreeSet;
 
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
 
@@ -22,7 +23,6 @@ use self::normalized::{
 };
 pub use self::scope::Scope;
 pub use self::step::{Difference, Step, network_body};
-use super::loss_notes::Loss;
 use super::swarmkit::OldSwarm;
 use super::translate::{TranslateError, TranslateOptions, translate};
 

@@ -12,19 +12,20 @@ use skep_client::restore::AddressArgs;
 use skep_common::disk;
 use skep_host::io::system::hostname;
 use skep_host::say;
+use skep_migrate_common::command::{ConsentOptions, SourceOptions};
+use skep_migrate_common::port_forwarding;
 
 use super::agent_api::{self, is_member, leave_skep, start_in_skep};
+use super::consent::check_consent;
 use super::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
 use super::multi_host::MigrationRecord;
-use super::options::{ConsentOptions, SourceOptions};
 use super::status_report::{self, Counts};
 use super::swarm_dir_reader::SwarmReader;
 use super::{inventory, prune_holds, swarm_dir_backup};
 use crate::core::plan_output;
 use crate::core::translate::node_named;
-use crate::port_forwarding;
 
 /// Takes this host out of its swarm: Docker's, or Skep's after an unfinished migration. Can be repeated.
 pub async fn leave(yes: bool) -> anyhow::Result<()> {
@@ -84,7 +85,7 @@ pub async fn rescue(
     let translated = reader.translate(&old, local_node)?;
     let prompt = "The services start on this host. If the old swarm still runs somewhere, they then run twice. Continue?";
     say!("{}\n", plan_output::render(&old, &translated));
-    consent.check(&translated)?;
+    check_consent(&consent, &translated)?;
     confirm(consent.yes, prompt)?;
     prune_holds::acquire(&prune_holds::service_images(&translated.backup.state)).await?;
     start_in_skep(&translated.backup, addresses.into()).await?;

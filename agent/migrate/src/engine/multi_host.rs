@@ -32,6 +32,7 @@ use anyhow::{Context, bail, ensure};
 use skep_client::json_accessors::{list, text};
 use skep_client::prompt::confirm;
 use skep_host::say;
+use skep_migrate_common::command::{ConsentOptions, SourceOptions, SshOptions, UndoOptions};
 use skep_model::{Node, NodeId, NodeState, ServiceId, TaskState};
 use skep_orchestrator::state::node_name;
 
@@ -40,10 +41,10 @@ pub use self::progress_record::MigrationRecord;
 use self::progress_record::{Host, Phase};
 use self::protocol::{HostRequest, Swarm};
 use self::step::first_not_running;
+use super::consent::check_consent;
 use super::docker_daemon::is_in_docker_swarm;
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
-use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::retry::retry;
 use super::status_report::{self, Counts};
 use super::swarm_dir_reader::SwarmReader;
@@ -59,14 +60,6 @@ use crate::core::swarmkit::{OldSwarm, OldTask};
 const LOCK_FILE: &str = "/run/skep-migrate.lock";
 const RESUME_HINT: &str =
     "the migration has stopped. `skep migrate run` resumes it, and `skep migrate undo` goes back";
-
-#[derive(Debug, clap::Args)]
-pub struct SshOptions {
-    /// The command that reaches another host as root, with {address} or {name} in the place of the host. For
-    /// example: 'ssh admin@{name} sudo' [default: ssh root@{address}]
-    #[arg(long, value_name = "COMMAND")]
-    ssh: Option<String>,
-}
 
 /// Whether this host has begun a multi-host migration, or is a manager of a Docker swarm that needs one.
 pub fn is_multi_host(swarm_dir: &Path, reader: &mut SwarmReader) -> anyhow::Result<bool> {
@@ -279,7 +272,7 @@ pub async fn run(
         migrator.forget_removed_services().await?;
     } else {
         let observed = show_plan(&mut migrator, until.as_deref()).await?;
-        consent.check(&observed.docker)?;
+        check_consent(&consent, &observed.docker)?;
         confirm(consent.yes, "Take these steps?")?;
         let managers = migrator.record.hosts.iter().filter(|host| host.is_manager());
         migrator
@@ -359,7 +352,7 @@ async fn run_steps(
         // Retry, because the check fails while a service update is in progress.
         let observed = retry(SWARM_TIMEOUT, async || {
             let observed = migrator.observe().await?;
-            consent.check(&observed.docker).map(|()| observed)
+            check_consent(&consent, &observed.docker).map(|()| observed)
         });
         let observed = observed.await?;
         let migration = observed.migration_state(&migrator.record);

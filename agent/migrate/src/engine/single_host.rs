@@ -13,18 +13,19 @@ use skep_docker::socket::takeover;
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system::interfaces;
 use skep_host::say;
+use skep_migrate_common::command::ConsentOptions;
 use skep_model::Node;
 use skep_model::recovery_requests::AddressOptions;
 use skep_orchestrator::state::node_name;
 use tokio::time::Instant;
 
 use super::agent_api::{self, agent_info, is_member, skep_state, start_in_skep};
+use super::consent::check_consent;
 use super::docker_daemon::{
     docker_swarm_dir, ensure_no_saved_swarm_dir, ensure_supported_engine, is_in_docker_swarm, rename,
     saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
 use super::encrypted_state::SealedState;
-use super::options::ConsentOptions;
 use super::retry::retry;
 use super::status_report::{self, Counts};
 use super::swarm_dir_reader::SwarmReader;
@@ -95,7 +96,7 @@ pub async fn run(
             "Docker restarts. All containers of this host stop, and start again after {pause}. Continue?"
         );
     }
-    consent.check(&translated)?;
+    check_consent(&consent, &translated)?;
     confirm(consent.yes, &prompt)?;
     if is_in_docker {
         swarm_dir_backup::save(&swarm_dir, &swarm_dir_backup::backup_path(&swarm_dir)).await?;
@@ -214,7 +215,7 @@ fn detach_swarm_dir(
 ) -> anyhow::Result<Translation> {
     let old = reader.read(swarm_dir)?;
     let translated = reader.translate(&old, Some(only_node(&old)?))?;
-    consent.check(&translated)?;
+    check_consent(&consent, &translated)?;
     let saved = saved_swarm_dir(swarm_dir);
     rename(swarm_dir, &saved)?;
     say!("the old swarm is kept in {}", saved.display());

@@ -11,6 +11,7 @@ use serde_json::Value;
 use skep_client::prompt::confirm;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
+use skep_migrate_common::command::{ConsentOptions, SourceOptions, UndoOptions};
 use skep_orchestrator::backup_file::Backup;
 
 use super::agent_api::{agent_info, is_member, leave_skep, skep_state};
@@ -19,7 +20,6 @@ use super::docker_daemon::{
     start_standalone_containers,
 };
 use super::encrypted_state::SealedState;
-use super::options::{ConsentOptions, SourceOptions, UndoOptions};
 use super::single_host::{UNDO_INCOMPLETE, resume_docker_swarm};
 use super::swarm_dir_reader::SwarmReader;
 use super::verify::BaselineFile;

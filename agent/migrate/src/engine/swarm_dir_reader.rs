@@ -7,15 +7,16 @@ use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
 use skep_host::say_error;
 use skep_manager::{Clock, new_keys};
+use skep_migrate_common::allow_rule::AllowRule;
+use skep_migrate_common::command::SourceOptions;
 use skep_model::Node;
 use skep_model::id::object_id;
 
 use super::docker_daemon::is_in_docker_swarm;
 use super::engine_api::EngineApi;
 use super::host_firewall::host_rules;
-use super::options::SourceOptions;
 use crate::core::decrypt::KeyError;
-use crate::core::firewall::{AllowRule, HostRules};
+use crate::core::firewall::HostRules;
 use crate::core::inventory::HostVolumes;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::swarmkit_store::{Store, StoreError, UnconfirmedPolicy};

@@ -295,7 +295,11 @@ fn docker_user_rules_and_allow_options_become_labels() {
         with(&["shop=all"]).err(),
         Some(TranslateError::NoService("shop".to_string()))
     );
-    assert!("web=everybody".parse::<firewall::AllowRule>().is_err());
+    assert!(
+        "web=everybody"
+            .parse::<skep_migrate_common::allow_rule::AllowRule>()
+            .is_err()
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm.
-//! `agent/migrate/src/port_forwarding.rs` applies it.
+//! `agent/migrate-common/src/port_forwarding.rs` applies it.
 //!
 //! - [`table`]: the forwarding table, which all hosts share.
 //! - [`host`]: this host's copy of the table, and the connection marks.

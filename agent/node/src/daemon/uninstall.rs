@@ -16,7 +16,7 @@ use skep_host::io::system;
 use skep_host::options::Options;
 use skep_host::{config, docker_socket, say, say_error};
 use skep_manager::{Clock, Identity, MemberInfo, state_dir};
-use skep_migrate::port_forwarding;
+use skep_migrate_common::port_forwarding;
 use skep_network::io::port_forwarding_file::PortForwardingFile;
 use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 

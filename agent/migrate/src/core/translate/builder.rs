@@ -1,13 +1,15 @@
 //! Holds the partly built state during a migration. Each command is checked and then applied to that state.
 
+use skep_migrate_common::allow_rule::AllowRule;
+use skep_migrate_common::loss::Loss;
 use skep_model::allow_list;
 use skep_model::*;
 use skep_orchestrator::check;
 use skep_orchestrator::state::ClusterState;
 
-use crate::core::firewall::{AllowRule, HostRules};
+use crate::core::firewall::HostRules;
 use crate::core::inventory::HostVolumes;
-use crate::core::loss_notes::{Loss, Notes};
+use crate::core::loss_notes::Notes;
 use crate::core::swarmkit::OldSwarm;
 
 /// The inputs of the translation that do not come from the old swarm.

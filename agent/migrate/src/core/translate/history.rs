@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use ring::digest::{SHA256, digest};
+use skep_migrate_common::loss::Loss;
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::placement_labels::has_local_data;
 use skep_orchestrator::state::{is_job, replicas_of};
 
 use super::builder::Builder;
-use crate::core::loss_notes::Loss;
 use crate::core::service_requirements::{can_run_on, has_host_data, is_global};
 use crate::core::swarmkit::{OldService, OldTask};
 

@@ -2,12 +2,12 @@
 //! Docker Swarm deletes the tasks of such a service, so only the hosts' lists of volumes show where its data
 //! is.
 
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::state::{is_job, node_name};
 use skep_template::{TemplateValues, expand};
 
 use super::builder::Builder;
-use crate::core::loss_notes::Loss;
 use crate::core::service_requirements::{has_variable_source, host_data, is_global, meets_constraints};
 use crate::core::swarmkit::OldService;
 

@@ -1,12 +1,12 @@
 //! Creates the migrated services. Each service keeps its published ports, and its previous spec for
 //! rollbacks. A task with local data starts on the node that has the data.
 
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::check;
 
 use super::builder::{Builder, builtin};
 use crate::core::import::dependency_ids;
-use crate::core::loss_notes::Loss;
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {

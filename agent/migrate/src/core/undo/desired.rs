@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::placement_labels::stays_with_data;
 use skep_orchestrator::secret_config;
@@ -15,7 +16,7 @@ use skep_orchestrator::{cron, floating_ip, imported_services};
 use super::normalized::{Dependency, NormalizedState};
 use super::scope::Scope;
 use super::skep_only_features;
-use crate::core::loss_notes::{Loss, Notes};
+use crate::core::loss_notes::Notes;
 use crate::core::service_requirements::{has_host_data, is_global, meets_constraints};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;

@@ -1,6 +1,7 @@
 //! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway,
 //! floating IPs and `skep.*` labels.
 
+use skep_migrate_common::loss::Loss;
 use skep_model::device_label;
 use skep_model::*;
 use skep_orchestrator::network::{allow_list, encryption};
@@ -9,7 +10,7 @@ use skep_orchestrator::{cron, floating_ip, gateway, placement_labels, secret_con
 
 use super::normalized::NormalizedState;
 use super::scope::Scope;
-use crate::core::loss_notes::{Loss, Notes};
+use crate::core::loss_notes::Notes;
 use crate::core::swarmkit::OldSwarm;
 
 /// The service labels that get a separate note.

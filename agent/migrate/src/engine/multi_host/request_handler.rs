@@ -21,6 +21,7 @@ use skep_host::docker_socket::is_taken;
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
 use skep_manager::Clock;
+use skep_migrate_common::port_forwarding;
 use skep_model::ServiceId;
 use skep_model::recovery_requests::AddressOptions;
 use skep_orchestrator::backup_file::Backup;
@@ -36,7 +37,6 @@ use crate::engine::docker_daemon::{
 use crate::engine::engine_api::EngineApi;
 use crate::engine::host_firewall::host_rules;
 use crate::engine::{downtime_probe, inventory, prune_holds, swarm_dir_backup};
-use crate::port_forwarding;
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an
 /// interrupted command may still be running.

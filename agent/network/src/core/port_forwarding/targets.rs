@@ -1,5 +1,5 @@
 //! Chooses the hosts that get the connections of a forwarded port, and lists the health checks (TCP
-//! connection tests) that this choice needs. `agent/migrate/src/port_forwarding/health_check.rs` runs them.
+//! connection tests) that this choice needs. `agent/migrate-common/src/port_forwarding/health_check.rs` runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

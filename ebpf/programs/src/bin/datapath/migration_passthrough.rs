@@ -1,5 +1,5 @@
 //! Leaves a port's connections to the node's firewall while its service still runs in Docker Swarm. The
-//! firewall forwards them to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh
+//! firewall forwards them to other hosts (`agent/migrate-common/src/port_forwarding.rs`). When the routing mesh
 //! takes over the port, existing TCP connections keep going through the firewall.
 
 use aya_ebpf::bindings::BPF_ANY;

@@ -8,8 +8,6 @@ use skep_docker::engine::Engine;
 use skep_host::io::systemd;
 use skep_network::io::port_forwarding_file::PortForwardingFile;
 
-use crate::core::import::ImportError;
-
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Calls `show` whenever the warning changes. `None` means that the conflict is resolved. Never returns.
@@ -50,5 +48,13 @@ pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Resu
         .filter(has_other_id)
         .map(|(name, _)| name)
         .collect();
-    Ok((!names.is_empty()).then(|| ImportError::OnBothSides(names.join(", ")).to_string()))
+    Ok((!names.is_empty()).then(|| on_both_sides(&names.join(", "))))
+}
+
+/// Tells the user that these services exist in both swarms.
+pub fn on_both_sides(names: &str) -> String {
+    format!(
+        "the service {names} is in both Docker Swarm and Skep, because it was deployed on the wrong side. Remove the copy that was \
+         deployed last"
+    )
 }

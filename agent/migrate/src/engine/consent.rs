@@ -1,0 +1,15 @@
+//! Checks that the user has accepted what a migration would open or lose.
+
+use anyhow::ensure;
+use skep_migrate_common::command::ConsentOptions;
+
+use crate::core::translate::Translation;
+
+/// Fails if the migration would open ports or lose something, and the options do not allow that.
+pub fn check_consent(consent: &ConsentOptions, translated: &Translation) -> anyhow::Result<()> {
+    ensure!(
+        translated.firewall.unresolved.is_empty(),
+        "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNRESOLVED): use --allow to specify who may connect"
+    );
+    Ok(translated.notes.check(&consent.accept_loss)?)
+}
