@@ -38,6 +38,7 @@ mv zsh/vendor-completions zsh/site-functions
 
 %files
 /usr/bin/skep
+/usr/lib/skep
 /usr/lib/systemd/system/skep*
 /usr/share/bash-completion/completions/skep
 /usr/share/fish/vendor_completions.d/skep.fish

@@ -302,12 +302,12 @@ impl Builder {
     }
 }
 
-/// The `skep` binary: `SKEP_BINARY`, else the debug build.
+/// The `skep` binary: `SKEP_BINARY`, else the debug build. It finds the other programs beside itself.
 pub fn agent_binary() -> Result<PathBuf> {
     let path = std::env::var_os("SKEP_BINARY").map_or_else(|| target_dir().join("debug/skep"), PathBuf::from);
     if !path.exists() {
         bail!(
-            "{} is missing: run `cargo build -p skep` or `cargo xtask test cluster`",
+            "{} is missing: run `cargo build` or `cargo xtask test cluster`",
             path.display()
         );
     }

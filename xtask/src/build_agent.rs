@@ -1,22 +1,53 @@
-//! Builds the agent for tests, demos, benchmarks and the package.
+//! Builds the agent and the programs that it starts, for tests, demos, benchmarks and the package.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use skep_tests::testbox;
 
 use crate::architecture::Architecture;
 use crate::{prebuild, step};
 
-/// Builds the agent for this machine, and returns its path.
+/// The programs that `skep` starts. `common/process/src/installed.rs` says where it looks for them.
+pub const COMPANIONS: [&str; 3] = ["skep-gateway", "skep-migrate", "skep-volume-worker"];
+
+/// A cargo command that builds `skep` and its [`COMPANIONS`].
+pub fn cargo_build() -> Command {
+    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep"]);
+    cargo.args(COMPANIONS.into_iter().flat_map(|name| ["--bin", name]));
+    cargo
+}
+
+/// Returns the path of one of the [`COMPANIONS`] of `skep`, which is in a target directory or in an extracted
+/// package.
+///
+/// # Errors
+/// The program does not exist.
+pub fn companion(skep: &Path, name: &str) -> Result<PathBuf> {
+    let dir = skep.parent().unwrap_or(skep);
+    let path = match dir.ends_with("bin") {
+        true => dir.with_file_name("lib").join("skep").join(name),
+        false => dir.join(name),
+    };
+    ensure!(
+        path.is_file(),
+        "{} is missing: it belongs to {}",
+        path.display(),
+        skep.display()
+    );
+    Ok(path)
+}
+
+/// Builds all programs for this machine, and returns the path of the agent.
 pub fn run(release: bool) -> Result<PathBuf> {
     for_architecture(Architecture::NATIVE, release)
 }
 
-/// Builds the agent, and returns its path.
+/// Builds all programs, and returns the path of the agent.
 pub fn for_architecture(architecture: Architecture, release: bool) -> Result<PathBuf> {
     prebuild::stop()?;
-    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep"]);
+    let mut cargo = cargo_build();
     if release {
         cargo.arg("--release");
     }

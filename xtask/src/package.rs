@@ -141,8 +141,8 @@ sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$next\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 
-/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and
-/// `setup::install_cross_compiler`.
+/// Builds a Debian package of an already built `skep` and its companions. Requires the setup for
+/// `Purpose::Package`, and `setup::install_cross_compiler`.
 ///
 /// # Errors
 /// When a file cannot be created, or cargo-deb fails.
@@ -152,7 +152,11 @@ pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<P
     if staging.exists() {
         fs::remove_dir_all(&staging).with_context(|| format!("remove {}", staging.display()))?;
     }
-    install_stripped(program, &staging.join("usr/bin"))?;
+    install_stripped(program, &staging.join("usr/bin"), "skep")?;
+    for name in build_agent::COMPANIONS {
+        let companion = Program::from_path(&build_agent::companion(&program.path, name)?)?;
+        install_stripped(&companion, &staging.join("usr/lib/skep"), name)?;
+    }
     let share = staging.join("usr/share");
     let mut manuals = program.command();
     command::run(manuals.arg("manuals").arg(&share), TIMEOUT)?.ok()?;
@@ -180,13 +184,13 @@ pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<P
 }
 
 /// Copies the program without its debug information, which is most of a debug build.
-fn install_stripped(program: &Program, dir: &Path) -> Result<()> {
+fn install_stripped(program: &Program, dir: &Path, name: &str) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let mut strip = Command::new(program.architecture.tool("strip"));
     strip
         .args(["--strip-all", "--remove-section=.comment"])
         .arg("-o")
-        .arg(dir.join("skep"))
+        .arg(dir.join(name))
         .arg(&program.path);
     command::run(&mut strip, TIMEOUT)?.ok()?;
     Ok(())

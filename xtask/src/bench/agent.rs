@@ -14,7 +14,7 @@ pub struct Agent {
     /// Uses a debug build of the agent. The results are then not representative.
     #[arg(long)]
     debug: bool,
-    /// Uses this agent binary instead of building one.
+    /// Uses this agent binary instead of building one. The other programs must be beside it.
     #[arg(long, conflicts_with = "debug")]
     agent: Option<PathBuf>,
     /// Only checks that the benchmark works, at the smallest size and with a debug build.

@@ -1,5 +1,5 @@
-//! Compiles the program for a release. The compilers remap the build machine's directories to fixed names, so
-//! that the program does not depend on where it was built.
+//! Compiles the programs for a release. The compilers remap the build machine's directories to fixed names, so
+//! that the programs do not depend on where they were built.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use skep_tests::command;
 
 use super::tool;
 use crate::architecture::Architecture;
-use crate::{build_ebpf, step};
+use crate::{build_agent, build_ebpf, step};
 
-/// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time`
+/// Builds the eBPF programs and all others in the checkout `root`, and returns the path of the agent. `time`
 /// is in seconds since 1970.
 pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
     let remaps = path_remaps(root)?;
@@ -27,7 +27,8 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
         .collect();
     build_ebpf::build_in_checkout(root, &rust)?;
     let target = root.join("target");
-    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep", "--release"]);
+    let mut cargo = build_agent::cargo_build();
+    cargo.arg("--release");
     architecture.configure_cargo(&mut cargo);
     if architecture.is_native() {
         // With a target, the flags do not apply to build scripts and macros. Both architectures then share

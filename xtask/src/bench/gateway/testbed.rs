@@ -18,6 +18,7 @@ use super::config::{self, ProxyConfig};
 use super::workload::{Sample, Workload, parse_durations, parse_response_count};
 use super::{mock_agent, resource_usage};
 use crate::bench::statistics::{Summary, summarize};
+use crate::build_agent;
 
 /// The gateway, followed by the proxies it is compared with.
 pub const PROXIES: [&str; 6] = ["gateway", "pingora", "HAProxy", "nginx", "Caddy", "Traefik"];
@@ -267,7 +268,7 @@ impl ProxyGroup {
         let arguments = config::pingora(&config_for(1));
         let pingora = Vec::from_iter([&pingora].into_iter().chain(&arguments).map(String::as_str));
         let proxies = [
-            &["/program/skep", "gateway", "run"][..],
+            &["/program/skep-gateway", "run"][..],
             &pingora,
             &["haproxy", "-db", "-f", &haproxy],
             &["nginx", "-c", &nginx],
@@ -322,7 +323,10 @@ fn prepare(dir: &Path, skep: &Path) -> Result<Vec<String>> {
     for new in [&program, &shared] {
         fs::create_dir_all(new).with_context(|| format!("create {}", new.display()))?;
     }
-    symlink(skep, program.join("skep"))?;
+    symlink(
+        build_agent::companion(skep, "skep-gateway")?,
+        program.join("skep-gateway"),
+    )?;
     let parent = dir.parent().context("a folder of the run")?;
     for name in ["certificate.pem", "key.pem", "both.pem"] {
         fs::copy(parent.join(name), dir.join(name))?;
