@@ -1,6 +1,8 @@
 //! Checks the direction of the dependencies between crates. Each crate belongs to a layer, and may depend
-//! only on crates of lower layers. ARCHITECTURE.md draws the layers.
+//! only on crates of lower layers. ARCHITECTURE.md draws the layers. Some dependencies are forbidden
+//! although the layers allow them: those in [`FORBIDDEN`], and those from `ingress/` to `agent/`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -17,17 +19,48 @@ const LAYERS: &[&[&str]] = &[
         "skep-ebpf-loader",
         "skep-ebpf-programs",
         "skep-failover",
-        "skep-gateway",
-        "skep-orchestrator",
+        "skep-http-client",
+        "skep-process",
+        "skep-routing",
         "skep-storage",
+        "skep-template",
         "skep-wireguard",
     ],
-    &["skep-host", "skep-manager"],
-    &["skep-acme", "skep-api", "skep-client", "skep-docker"],
-    &["skep-dashboard", "skep-network", "skep-volume"],
-    &["skep-compose", "skep-doctor", "skep-migrate", "skep-monitoring"],
-    &["skep-node"],
+    &[
+        "skep-gateway",
+        "skep-host",
+        "skep-orchestrator",
+        "skep-volume-worker",
+    ],
+    &["skep-client", "skep-docker", "skep-manager"],
+    &["skep-acme", "skep-api", "skep-network", "skep-volume"],
+    &[
+        "skep-compose",
+        "skep-dashboard",
+        "skep-doctor",
+        "skep-migrate-common",
+        "skep-monitoring",
+    ],
+    &["skep-migrate", "skep-node"],
     &["skep"],
+];
+
+/// Crates of the product, each with the crates that it must not depend on, not even indirectly. A name that
+/// ends with `*` is a prefix.
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    // The agent runs as root on every node, all the time.
+    ("skep", &["pingora*", "rustic_*", "rusty-s3", "skep-migrate"]),
+    // The network compiles beside the control plane, not after it.
+    (
+        "skep-network",
+        &[
+            "instant-acme",
+            "pingora*",
+            "skep-acme",
+            "skep-manager",
+            "skep-orchestrator",
+        ],
+    ),
 ];
 
 /// Crates for tests and tools. They may depend on any crate, and no crate of the product may depend on them.
@@ -47,10 +80,19 @@ const DEVELOPMENT: &[&str] = &[
 pub fn run() -> Result<()> {
     let mut command = step::cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let text = command::run(&mut command, Duration::from_secs(60))?.ok()?;
-    let wrong = violations(&serde_json::from_str(&text)?)?;
+    let metadata = serde_json::from_str(&text)?;
+    let wrong = violations(&metadata)?;
     if !wrong.is_empty() {
         bail!(
             "a crate may depend only on crates of lower layers (see LAYERS in {}):\n  {}",
+            file!(),
+            wrong.join("\n  ")
+        );
+    }
+    let wrong = forbidden_paths(&metadata)?;
+    if !wrong.is_empty() {
+        bail!(
+            "forbidden dependencies (see {}):\n  {}",
             file!(),
             wrong.join("\n  ")
         );
@@ -88,10 +130,92 @@ fn violations(metadata: &Value) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
+/// A crate of the workspace.
+struct Crate<'a> {
+    /// The path of its manifest, from the root of the workspace.
+    manifest: &'a str,
+    /// Its direct dependencies, without those of tests.
+    dependencies: Vec<&'a str>,
+}
+
+fn crates(metadata: &Value) -> Option<BTreeMap<&str, Crate<'_>>> {
+    let root = metadata["workspace_root"].as_str()?;
+    let packages = metadata["packages"].as_array()?.iter();
+    let crates = packages.map(|package| {
+        let dependencies = package["dependencies"].as_array()?.iter();
+        let dependencies = dependencies.filter(|dependency| dependency["kind"] != "dev");
+        let one = Crate {
+            manifest: package["manifest_path"]
+                .as_str()?
+                .strip_prefix(root)?
+                .trim_start_matches('/'),
+            dependencies: dependencies
+                .filter_map(|dependency| dependency["name"].as_str())
+                .collect(),
+        };
+        Some((package["name"].as_str()?, one))
+    });
+    crates.collect()
+}
+
+/// Returns a path to each forbidden dependency, such as `skep -> skep-node -> pingora-core`.
+fn forbidden_paths(metadata: &Value) -> Result<Vec<String>> {
+    let crates = crates(metadata).context("the output of cargo metadata is incomplete")?;
+    let is_in = |name: &str, dir: &str| crates.get(name).is_some_and(|one| one.manifest.starts_with(dir));
+    let mut wrong = Vec::new();
+    for &from in crates.keys() {
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![(from, from.to_string())];
+        while let Some((name, path)) = pending.pop() {
+            if is_forbidden(from, name) || (is_in(from, "ingress/") && is_in(name, "agent/")) {
+                wrong.push(path);
+                continue;
+            }
+            let dependencies = crates.get(name).into_iter().flat_map(|one| &one.dependencies);
+            let unseen = dependencies.copied().filter(|&to| seen.insert(to));
+            pending.extend(unseen.map(|to| (to, format!("{path} -> {to}"))));
+        }
+    }
+    Ok(wrong)
+}
+
+fn is_forbidden(from: &str, to: &str) -> bool {
+    let rules = FORBIDDEN.iter().filter(|(name, _)| *name == from);
+    let mut patterns = rules.flat_map(|(_, patterns)| patterns.iter());
+    patterns.any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => to.starts_with(prefix),
+        None => to == *pattern,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn an_indirect_forbidden_dependency_is_shown_with_its_path() {
+        let package = |name: &str, dir: &str, to: &str, kind: Option<&str>| {
+            let dependencies = json!([{"name": to, "kind": kind}]);
+            json!({"name": name, "manifest_path": format!("/src/{dir}/Cargo.toml"), "dependencies": dependencies})
+        };
+        let metadata = json!({"workspace_root": "/src", "packages": [
+            package("skep", "agent/cli", "skep-gateway", None),
+            package("skep-gateway", "ingress/gateway", "pingora-core", None),
+            package("skep-network", "agent/network", "skep-host", None),
+            package("skep-host", "agent/host", "instant-acme", None),
+            package("skep-acme", "ingress/acme", "skep-host", None),
+            package("skep-failover", "ingress/failover", "skep-host", Some("dev")),
+        ]});
+        assert_eq!(
+            forbidden_paths(&metadata).unwrap(),
+            [
+                "skep -> skep-gateway -> pingora-core",
+                "skep-acme -> skep-host",
+                "skep-network -> skep-host -> instant-acme",
+            ]
+        );
+    }
 
     #[test]
     fn only_a_dependency_on_a_lower_layer_passes() {
