@@ -17,6 +17,7 @@ mod migrate_port_forwarding;
 mod migrate_rescue;
 mod node_lifecycle;
 mod recovery;
+mod replaced_programs;
 mod user_errors;
 mod volumes;
 
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,
                 migrate_port_forwarding::TESTS,
+                replaced_programs::TESTS,
                 &volumes::disk_full::tests(),
             ]
             .concat(),

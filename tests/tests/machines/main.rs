@@ -3,8 +3,8 @@
 //! through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
-//! three new ones follow the tutorial (`getting_started.rs`). If the kernel has IPVS, two machines then
-//! migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
+//! three new ones follow the tutorial (`getting_started.rs`), and one more stops in the middle of an upgrade
+//! (`unpacked_package.rs`). If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
 //! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a
@@ -20,6 +20,7 @@ mod migrate_routing_mesh;
 mod migrate_single_host;
 mod operations;
 mod release_upgrade;
+mod unpacked_package;
 mod vagrant;
 
 use std::path::PathBuf;
@@ -80,6 +81,7 @@ fn run_main_suite() -> ExitCode {
             suite::all([
                 suite::run(|| boot(&[0]), migrate_single_host::TESTS),
                 suite::run(getting_started::build_fixture, getting_started::TESTS),
+                suite::run(|| boot(&[0]), unpacked_package::TESTS),
             ])
         });
         let hosts = scope.spawn(|| {
