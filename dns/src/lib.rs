@@ -1,5 +1,5 @@
 //! The DNS server of each node: answers containers from a table of names, and forwards the rest.
-//! `core/lookup.rs` looks names up, `agent/network/src/core/container_dns_table.rs` decides which names
+//! `core/lookup.rs` looks names up, `agent/network/src/dns/core/container_table.rs` decides which names
 //! exist, and `io/upstream.rs` has the timeouts for forwarding.
 //!
 //! The crate knows nothing of services or Raft: the agent passes in complete tables. The modules, in reading

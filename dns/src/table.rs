@@ -1,5 +1,5 @@
 //! The data that DNS answers are made from: the clients, their networks, and the names of each network.
-//! `agent/network/src/core/container_dns_table.rs` fills the table, and `core/lookup.rs` looks names up in
+//! `agent/network/src/dns/core/container_table.rs` fills the table, and `core/lookup.rs` looks names up in
 //! it.
 //!
 //! The agent always replaces the whole table, and never edits it.

@@ -1,5 +1,5 @@
 //! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these
-//! zones. `agent/network/src/core/dns_zones.rs` fills them, and `zone_catalog.rs` answers from them. Names
+//! zones. `agent/network/src/dns/core/zones.rs` fills them, and `zone_catalog.rs` answers from them. Names
 //! for containers are in `table.rs`.
 
 use std::collections::BTreeMap;

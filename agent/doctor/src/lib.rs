@@ -18,7 +18,7 @@ use skep_host::io::system;
 use skep_host::{docker_socket, say, say_error};
 use skep_model::api::finding::{Finding, Severity};
 use skep_network::core::constants::VXLAN_PORT;
-use skep_network::io::links::Links;
+use skep_network::links::io::netlink::Links;
 use tokio::time::timeout;
 
 pub mod core;

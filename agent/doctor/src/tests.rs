@@ -25,7 +25,7 @@ fn names(source: &str) -> BTreeSet<String> {
     let starts = ["error(", "warning(", "id:", "=> Some(("].into_iter();
     let found = starts.flat_map(|start| source.split(start).skip(1));
     let quoted = found.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
-    // The findings in `agent/network/src/core/connectivity/messages.rs`.
+    // The findings in `agent/network/src/connectivity/core/messages.rs`.
     let between_hosts = source
         .split('"')
         .filter(|word| word.starts_with("peer-") && word.len() > "peer-".len());

@@ -3,7 +3,7 @@
 //!
 //! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in
 //! [`server`], which runs even while the Engine is in Swarm mode. [`forwarder`] applies the rules of
-//! `agent/network/src/core/port_forwarding/`, and `health_check` finds dead hosts. [`redeploy_check`] finds
+//! `agent/network/src/port_forwarding/core/`, and `health_check` finds dead hosts. [`redeploy_check`] finds
 //! services that were deployed in Docker Swarm again after their migration.
 
 pub mod forwarder;
@@ -19,9 +19,9 @@ use anyhow::{Context, anyhow};
 use skep_common::json_lines;
 use skep_host::config::ConfigFile;
 use skep_host::options::{DEFAULT_SOCKET, DEFAULT_STATE_DIR};
-use skep_network::core::port_forwarding::host::HostTable;
-use skep_network::core::port_forwarding::table::ForwardingTable;
-use skep_network::io::port_forwarding_file::PortForwardingFile;
+use skep_network::port_forwarding::core::host::HostTable;
+use skep_network::port_forwarding::core::table::ForwardingTable;
+use skep_network::port_forwarding::io::file::PortForwardingFile;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -9,11 +9,11 @@ use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::DatapathError;
 use skep_failover::ProbeError;
 
-use crate::driver::DriverError;
+use crate::driver::io::state::DriverError;
+use crate::encryption::io::devices::TunnelError;
 use crate::floating_ip::io::raw_socket::RawSocketError;
-use crate::io::links::LinkError;
 use crate::io::tool_error::ToolError;
-use crate::tunnel::TunnelError;
+use crate::links::io::netlink::LinkError;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -1,6 +1,6 @@
 //! Manages floating IPs on this node. A floating IP moves to another node when its active node dies.
 //! `ingress/failover/src/core/lease.rs` elects the active node of each address, and
-//! `core/floating_ip_placement.rs` chooses the interface.
+//! `core/placement.rs` chooses the interface.
 //!
 //! A takeover has two steps. First, [`io::failover_actions`] updates the kernel's map of active nodes and
 //! sends ARP, on the probe thread. Then [`io::address_reconciler`] adds the address to the interface and logs
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use nix::sys::socket::LinkAddr;
 
-use crate::core::floating_ip_placement::Placements;
+use crate::floating_ip::core::placement::Placements;
 
 /// The interface on which this node would hold each floating IP.
 #[derive(Debug, Clone, Default, PartialEq)]

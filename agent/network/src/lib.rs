@@ -13,30 +13,31 @@
 //! - [`tunnel`] maintains the WireGuard devices of encrypted networks.
 //! - [`container_dns`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
 
-mod bridge_classifier;
-mod connectivity;
-mod container_dns;
+pub mod access;
+mod bridges;
+pub mod connectivity;
 pub mod core;
-mod deny_list;
-mod dns_policy;
-mod driver;
-mod egress_ipv6;
+mod datapath;
+pub mod dns;
+pub mod driver;
+pub mod encryption;
 mod error;
-mod external_dns;
-mod firewall_watcher;
+pub mod firewall;
 pub mod floating_ip;
-mod flow_announcer;
-mod flow_cleanup;
-mod flow_monitor;
+mod flows;
 pub mod gateway;
-mod ingress_ipv6;
+pub mod host_ports;
 mod inputs;
 pub mod io;
-mod local_docker_networks;
+pub mod links;
+mod mesh;
+mod overlay;
+pub mod peers;
+mod policy;
+pub mod port_forwarding;
 mod reconciler;
 mod start;
 mod teardown;
-mod tunnel;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -53,7 +54,7 @@ use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use driver::{Driver, DriverError};
+pub use driver::io::state::{Driver, DriverError};
 pub use error::NetworkError;
 pub use inputs::{DesiredNetworkState, NetworkConfig, TlsIdentity};
 pub use start::start;
@@ -63,13 +64,15 @@ use skep_docker::engine::Engine;
 use skep_host::error_format::chain;
 
 use self::core::problems::Problem;
+use connectivity::io::tester;
+use encryption::io::key_file::KeyFile;
+use encryption::io::{devices, tunnel};
 use floating_ip::LocalIngress;
 use floating_ip::io::address_reconciler::AddressReconciler;
 use floating_ip::io::dsr_check::DsrStatus;
 use floating_ip::io::provider;
 use gateway::core::stats::GatewayStats;
 use io::namespace::Namespace;
-use io::wireguard_key_file::KeyFile;
 use reconciler::{ReconcilerReports, ReconcilerRequest};
 
 /// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until
@@ -87,7 +90,7 @@ pub async fn serve_driver(
     plugin_dir: &Path,
 ) -> Result<Driver, NetworkError> {
     let driver = Driver::open(state_dir, run_dir).await?;
-    driver::socket::serve(plugin_dir, driver.clone())?;
+    driver::io::socket::serve(plugin_dir, driver.clone())?;
     Ok(driver)
 }
 
@@ -97,7 +100,7 @@ pub async fn serve_driver(
 /// # Errors
 /// When the socket's file cannot be removed.
 pub fn remove_driver_socket(plugin_dir: &Path) -> Result<(), NetworkError> {
-    Ok(driver::socket::remove(plugin_dir)?)
+    Ok(driver::io::socket::remove(plugin_dir)?)
 }
 
 /// The handle of this node's running network.
@@ -111,12 +114,12 @@ pub struct Network {
     flows: Arc<FlowTables>,
     dns: Mutex<Option<skep_dns::Server>>,
     dns_counts: Arc<skep_dns::Counts>,
-    dns_observer: Arc<dns_policy::DnsObserver>,
+    dns_observer: Arc<policy::io::dns_observer::DnsObserver>,
     probe: Probe,
     address_reconciler: Mutex<Option<AddressReconciler>>,
     provider: Option<watch::Receiver<provider::Statuses>>,
     spoof_test: watch::Receiver<DsrStatus>,
-    connectivity: watch::Receiver<Arc<connectivity::ConnectivityReport>>,
+    connectivity: watch::Receiver<Arc<tester::ConnectivityReport>>,
     gateway_counters: watch::Receiver<GatewayStats>,
     tunnel: watch::Receiver<tunnel::State>,
     key_rotations: mpsc::Sender<tunnel::RotationRequest>,
@@ -203,7 +206,7 @@ impl Network {
     }
 
     /// The results of the network tests between this node and other nodes.
-    pub fn connectivity(&self) -> watch::Receiver<Arc<connectivity::ConnectivityReport>> {
+    pub fn connectivity(&self) -> watch::Receiver<Arc<tester::ConnectivityReport>> {
         self.connectivity.clone()
     }
 
@@ -254,7 +257,7 @@ impl Network {
     pub async fn violations(&self) -> Result<Vec<PolicyViolation>, NetworkError> {
         let counts = self.request(ReconcilerRequest::Violations).await??;
         let assignments = self.desired.borrow().assignments.clone();
-        Ok(self::core::policy::name_violations(&assignments, &counts))
+        Ok(policy::core::rules::name_violations(&assignments, &counts))
     }
 
     /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that
@@ -271,7 +274,7 @@ impl Network {
     /// # Errors
     /// When the flow tables cannot be read.
     pub async fn flow_usage(&self) -> Result<FlowUsage, NetworkError> {
-        flow_cleanup::usage(&self.flows).await
+        flows::io::cleanup::usage(&self.flows).await
     }
 
     /// Sends a request to the network reconciler, and waits for the response.
@@ -328,7 +331,7 @@ impl Network {
             dns.stop().await;
         }
         if remove {
-            let stopped = tunnel::stop_all_processes(&self.run_dir).await;
+            let stopped = devices::stop_all_processes(&self.run_dir).await;
             errors.extend(stopped.err().map(Into::into));
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));

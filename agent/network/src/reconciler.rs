@@ -22,17 +22,20 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 pub use self::channels::{ReconcilerReports, ReconcilerRequest, Sinks, Sources};
 pub use self::update::datapath_config;
-use crate::container_dns::Resolvers;
+use crate::access::io::deny_list::DenyListWriter;
 use crate::core::problems::{Problem, Problems};
-use crate::deny_list::DenyListWriter;
-use crate::driver::{ApplyRequest, Driver};
-use crate::egress_ipv6::EgressIpv6;
-use crate::ingress_ipv6::IngressIpv6;
-use crate::io::links::NodeLinks;
+use crate::dns::io::resolvers::Resolvers;
+use crate::dns::io::zone_server;
+use crate::driver::io::state::{ApplyRequest, Driver};
+use crate::flows::io::cleanup;
 use crate::io::namespace::Namespace;
-use crate::io::port_reservation::PortGuards;
+use crate::links::io::netlink::NodeLinks;
+use crate::mesh::io::flow_announcer;
+use crate::mesh::io::ipv6::IngressIpv6;
+use crate::mesh::io::port_reservation::PortGuards;
+use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::teardown::remove_host_objects;
-use crate::{NetworkConfig, NetworkError, external_dns, flow_announcer, flow_cleanup};
+use crate::{NetworkConfig, NetworkError};
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry failed
 /// steps, and detect changes that cause no event.
@@ -54,7 +57,7 @@ pub struct NetworkReconciler {
     pub flows: Arc<FlowTables>,
     /// The warning that the flow table is nearly full.
     pub flow_pressure: watch::Sender<Option<Problem>>,
-    /// Triggers `flow_announcer.rs`, which announces the open flows whose task the load balancer would no
+    /// Triggers `mesh/io/flow_announcer.rs`, which announces the open flows whose task the load balancer would no
     /// longer choose.
     pub routes: watch::Sender<Arc<FlowRoutes>>,
     pub routes_problem: watch::Sender<Option<Problem>>,
@@ -67,7 +70,7 @@ pub struct NetworkReconciler {
     pub deny_list: DenyListWriter,
     pub ingress_ipv6: IngressIpv6,
     pub egress_ipv6: EgressIpv6,
-    pub zones: external_dns::ZoneServer,
+    pub zones: zone_server::ZoneServer,
     pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
     pub firewall: String,
@@ -85,7 +88,7 @@ impl NetworkReconciler {
     pub async fn run(mut self) {
         let mut tick = interval(RESYNC_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let collector = flow_cleanup::collect(self.flows.clone(), self.flow_pressure.clone());
+        let collector = cleanup::collect(self.flows.clone(), self.flow_pressure.clone());
         let mut collector = std::pin::pin!(collector);
         let announcer = flow_announcer::maintain(self.routes.subscribe(), self.routes_problem.clone());
         let mut announcer = std::pin::pin!(announcer);

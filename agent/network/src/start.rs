@@ -15,13 +15,16 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::container_dns::Resolvers;
+use crate::access::io::deny_list::DenyListWriter;
+use crate::connectivity::io::tester;
 use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
-use crate::core::links::{TUNNEL_NAME, overlay_mtu};
-use crate::deny_list::DenyListWriter;
-use crate::dns_policy::DnsObserver;
-use crate::driver::DataPlaneHandle;
-use crate::egress_ipv6::EgressIpv6;
+use crate::dns::io::resolvers::Resolvers;
+use crate::dns::io::{host_settings, zone_server};
+use crate::driver::io::state::DataPlaneHandle;
+use crate::driver::io::{bridge_classifier, ipv6_default_route};
+use crate::encryption::io::key_file::KeyFile;
+use crate::encryption::io::{devices, tunnel};
+use crate::firewall::io::watcher;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::dsr_check::{self, DsrStatus};
 use crate::floating_ip::io::failover_actions::NodeSink;
@@ -30,17 +33,16 @@ use crate::floating_ip::io::raw_socket::RawSocket;
 use crate::floating_ip::io::{provider, router_check};
 use crate::gateway::core::stats::GatewayStats;
 use crate::gateway::io::socket;
-use crate::ingress_ipv6::IngressIpv6;
-use crate::io::links::Links;
 use crate::io::namespace::Namespace;
-use crate::io::port_reservation::PortGuards;
-use crate::io::wireguard_key_file::KeyFile;
-use crate::io::{container_ipv6_default_route, host_dns_settings, sysctl};
+use crate::io::sysctl;
+use crate::links::core::interfaces::{TUNNEL_NAME, overlay_mtu};
+use crate::links::io::netlink::Links;
+use crate::mesh::io::ipv6::IngressIpv6;
+use crate::mesh::io::port_reservation::PortGuards;
+use crate::overlay::io::egress_ipv6::EgressIpv6;
+use crate::policy::io::dns_observer::DnsObserver;
 use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
-use crate::{
-    DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridge_classifier,
-    connectivity, external_dns, firewall_watcher, tunnel,
-};
+use crate::{DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE};
 
 /// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
 ///
@@ -72,8 +74,8 @@ pub async fn start(
     let flows = Arc::new(datapath.flow_tables()?);
     let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
-    container_ipv6_default_route::resume(driver.connected_endpoints()).await;
-    let upstreams = host_dns_settings::upstreams()?;
+    ipv6_default_route::resume(driver.connected_endpoints()).await;
+    let upstreams = host_settings::upstreams()?;
     let (sinks, reports) = Sinks::new(mtu, upstreams);
     let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
     let dns = skep_dns::Server::start(
@@ -85,7 +87,7 @@ pub async fn start(
     let probes = start_probes(&config, &desired, &datapath, &sinks)?;
     let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &probes.probe);
     let (report, connectivity) = watch::channel(Arc::default());
-    let tests = connectivity::run(connectivity::Setup {
+    let tests = tester::run(tester::Setup {
         self_index: config.self_index,
         is_new: config.is_new,
         address,
@@ -97,7 +99,7 @@ pub async fn start(
         namespace: namespace.clone(),
         report,
     });
-    let (status_sender, firewall_status) = watch::channel(firewall_watcher::FirewallStatus::default());
+    let (status_sender, firewall_status) = watch::channel(watcher::FirewallStatus::default());
     let (apply, apply_requests) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (request_sender, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let sources = Sources {
@@ -119,7 +121,7 @@ pub async fn start(
     let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
     let bridges = bridge_classifier::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
-    let zones = external_dns::ZoneServer::new(config.identity.clone());
+    let zones = zone_server::ZoneServer::new(config.identity.clone());
     let resolvers = Resolvers::new(dns.handle());
     let resolver_statuses = resolvers.statuses();
     let reconciler = NetworkReconciler {
@@ -156,7 +158,7 @@ pub async fn start(
     }));
     let mut helpers = probes.helpers;
     helpers.extend([
-        spawn_helper(firewall_watcher::run(status_sender)),
+        spawn_helper(watcher::run(status_sender)),
         spawn_helper(tests),
         spawn_helper(gateway),
         spawn_helper(bridges),
@@ -201,7 +203,7 @@ fn spawn_helper(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropH
 async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<Namespace>, NetworkError> {
     let namespace = Namespace::open(&config.run_dir.join(NAMESPACE_FILE))?;
     if namespace.is_new {
-        tunnel::stop_all_processes(&config.run_dir).await?;
+        devices::stop_all_processes(&config.run_dir).await?;
         driver.links().remove(TUNNEL_NAME).await?;
     }
     Ok(Arc::new(namespace))
@@ -299,7 +301,7 @@ fn start_tunnel(
     let (key_rotations, rotation_requests) = mpsc::channel(1);
     let work = tunnel::run(tunnel::Setup {
         self_index: config.self_index,
-        context: tunnel::DeviceContext {
+        context: devices::DeviceContext {
             namespace: namespace.clone(),
             run_dir: config.run_dir.clone(),
             address: config.data_path_address,

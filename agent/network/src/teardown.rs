@@ -12,15 +12,17 @@ use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::Datapath;
 
 use crate::core::constants::NAMESPACE_FILE;
-use crate::core::floating_ip_placement::Placements;
+use crate::encryption::io::devices;
+use crate::encryption::io::key_file::KeyFile;
+use crate::firewall::io::{firewalld, iptables};
 use crate::floating_ip::core::address_plan::plan_changes;
+use crate::floating_ip::core::placement::Placements;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interface_addresses::Interfaces;
-use crate::io::links::LinkError;
 use crate::io::namespace::Namespace;
-use crate::io::wireguard_key_file::KeyFile;
-use crate::io::{firewalld, iptables, nft};
-use crate::{Driver, NetworkError, tunnel};
+use crate::io::nft;
+use crate::links::io::netlink::LinkError;
+use crate::{Driver, NetworkError};
 
 /// The handles and directories that are needed to clean up a network that is not running.
 #[derive(Debug, Clone)]
@@ -43,7 +45,7 @@ impl NetworkCleanup {
         errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
         errors.extend(remove_host_objects(&self.driver).await);
         errors.extend(remove_floating_ips().await.err().map(Into::into));
-        let stopped = tunnel::stop_all_processes(&self.run_dir).await;
+        let stopped = devices::stop_all_processes(&self.run_dir).await;
         errors.extend(stopped.err().map(Into::into));
         let namespace = remove_namespace(&self.run_dir.join(NAMESPACE_FILE));
         errors.extend(namespace.err().map(Into::into));

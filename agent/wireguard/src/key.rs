@@ -1,4 +1,4 @@
-//! Generates WireGuard key pairs (X25519). `agent/network/src/core/tunnel.rs` decides when a node's keys are
+//! Generates WireGuard key pairs (X25519). `agent/network/src/encryption/core/tunnel.rs` decides when a node's keys are
 //! replaced.
 
 use std::fmt;

@@ -1,5 +1,5 @@
 //! Network policy as it is stored and sent to nodes. `control/orchestrator/src/network/policy.rs` reads the
-//! labels, and `agent/network/src/core/policy.rs` compiles them for the data plane.
+//! labels, and `agent/network/src/policy/core/rules.rs` compiles them for the data plane.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which
-//! names are forwarded to other servers. `agent/network/src/core/container_dns_table.rs` decides which names
+//! names are forwarded to other servers. `agent/network/src/dns/core/container_table.rs` decides which names
 //! exist and which containers may query other servers.
 //!
 //! The lookup follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the full

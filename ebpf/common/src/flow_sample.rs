@@ -1,5 +1,5 @@
 //! The layout of a packet report for `skep flows`. `ebpf/programs/src/flow_sampler.rs` chooses the packets to
-//! report, and `agent/network/src/core/flow_summary.rs` turns their addresses into names.
+//! report, and `agent/network/src/flows/core/summary.rs` turns their addresses into names.
 
 use crate::Address;
 

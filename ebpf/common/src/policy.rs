@@ -1,5 +1,5 @@
 //! The layout of the maps for network policy. `ebpf/programs/src/bin/datapath/policy.rs` enforces the policy,
-//! and `agent/network/src/core/policy.rs` compiles it from labels.
+//! and `agent/network/src/policy/core/rules.rs` compiles it from labels.
 //!
 //! Rules name services and stacks by a 64-bit hash, the *identity*. A new task therefore changes no rule, and
 //! no numbers have to be allocated.

@@ -456,7 +456,7 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
 /// An empty file stays.
 fn dns_cleanup_tolerates_unmounted_namespace(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
-    let released = skep_network::io::container_sockets::remove_redirect(unmounted.path());
+    let released = skep_network::dns::io::container_sockets::remove_redirect(unmounted.path());
     Ok(tokio::runtime::Runtime::new()?.block_on(released)?)
 }
 

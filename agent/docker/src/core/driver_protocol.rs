@@ -1,6 +1,6 @@
 //! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver
-//! protocol (moby libnetwork/drivers/remote/api/api.go). `agent/network/src/core/driver_records.rs` and
-//! `agent/network/src/driver.rs` build the responses.
+//! protocol (moby libnetwork/drivers/remote/api/api.go). `agent/network/src/driver/core/records.rs` and
+//! `agent/network/src/driver/io/state.rs` build the responses.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
-use skep_network::core::links::HOST_NAME;
+use skep_network::links::core::interfaces::HOST_NAME;
 
 use super::firewall_remedy::{Frontend, open_ports};
 use super::firewall_verdict::{Action, Packet, RuleMatch, Table, dropped_by};

@@ -1,5 +1,5 @@
 //! The addresses of a node behind one-to-one NAT. `agent/node/src/io/nat.rs` detects and stores them, and
-//! `agent/network/src/core/peer_addresses.rs` chooses which one other nodes use.
+//! `agent/network/src/peers/core/peer_addresses.rs` chooses which one other nodes use.
 
 use std::net::{IpAddr, SocketAddr};
 

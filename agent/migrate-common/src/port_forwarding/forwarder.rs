@@ -6,11 +6,13 @@ use std::path::Path;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use skep_host::io::system::interfaces;
-use skep_network::core::port_forwarding::host::{HostTable, MARK_MASQUERADED};
-use skep_network::core::port_forwarding::rules::{self, PortForward};
-use skep_network::core::port_forwarding::targets::{ConnectTest, TargetHealth};
-use skep_network::io::port_forwarding_file::PortForwardingFile;
-use skep_network::io::{forwarding_reply_routes, iptables, nft};
+use skep_network::firewall::io::iptables;
+use skep_network::io::nft;
+use skep_network::port_forwarding::core::host::{HostTable, MARK_MASQUERADED};
+use skep_network::port_forwarding::core::rules::{self, PortForward};
+use skep_network::port_forwarding::core::targets::{ConnectTest, TargetHealth};
+use skep_network::port_forwarding::io::file::PortForwardingFile;
+use skep_network::port_forwarding::io::reply_routes;
 
 use super::health_check;
 
@@ -54,7 +56,7 @@ impl PortForwarder {
     /// firewall.
     pub async fn repair(&mut self) -> anyhow::Result<()> {
         iptables::add_forwarded_rule().await?;
-        forwarding_reply_routes::run_batch(&rules::routes(&self.host)).await?;
+        reply_routes::run_batch(&rules::routes(&self.host)).await?;
         if !nft::has_forwarding_table().await? {
             self.script.clear();
             self.apply_rules().await?;
@@ -140,6 +142,6 @@ pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
 
 pub async fn remove_rules() -> anyhow::Result<()> {
     nft::apply_forwarding_table(&rules::removal_script()).await?;
-    forwarding_reply_routes::run_batch(&rules::routes_removal()).await?;
+    reply_routes::run_batch(&rules::routes_removal()).await?;
     Ok(iptables::remove_forwarded_rule().await?)
 }

@@ -1,10 +1,10 @@
 //! Tests whether another host accepts connections on a TCP port.
-//! `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and evaluates the results.
+//! `agent/network/src/port_forwarding/core/targets.rs` chooses the tests and evaluates the results.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use skep_network::core::port_forwarding::targets::{ConnectResult, ConnectTest};
+use skep_network::port_forwarding::core::targets::{ConnectResult, ConnectTest};
 use socket2::SockRef;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_docker::engine::Engine;
 use skep_host::io::systemd;
-use skep_network::io::port_forwarding_file::PortForwardingFile;
+use skep_network::port_forwarding::io::file::PortForwardingFile;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

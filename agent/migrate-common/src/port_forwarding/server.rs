@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use skep_common::{chain, json_lines};
 use skep_network::Driver;
-use skep_network::core::port_forwarding::host::HostTable;
-use skep_network::io::port_forwarding_file::PortForwardingFile;
+use skep_network::port_forwarding::core::host::HostTable;
+use skep_network::port_forwarding::io::file::PortForwardingFile;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
 use skep_migrate_common::allow_rule::AllowRule;
 use skep_model::{NetworkId, PortConfig, Protocol, PublishMode, StringEnum, allow_list};
-use skep_network::core::address_set::{AddressSet, NOBODY};
+use skep_network::access::core::address_set::{AddressSet, NOBODY};
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
 use self::host::{Filter, Port};

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use skep_model::{PortConfig, Protocol, PublishMode, Service, StringEnum};
-use skep_network::core::address_set::AddressSet;
-use skep_network::core::port_forwarding::table::{ForwardedPort, Transport};
+use skep_network::access::core::address_set::AddressSet;
+use skep_network::port_forwarding::core::table::{ForwardedPort, Transport};
 use skep_orchestrator::floating_ip::ADDRESS_LABEL;
 use skep_orchestrator::gateway::is_gateway;
 use skep_orchestrator::network::allow_list::AllowLists;

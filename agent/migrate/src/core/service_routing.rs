@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use skep_model::*;
-use skep_network::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
+use skep_network::port_forwarding::core::table::{ForwardedPort, ForwardingTable};
 use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, is_assigned, is_job, node_name, should_run, task_name};
 

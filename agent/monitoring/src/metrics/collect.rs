@@ -12,7 +12,7 @@ use skep_host::io::cgroup::mounts;
 use skep_manager::Manager;
 use skep_model::{NodeId, TaskAssignment};
 use skep_network::Driver;
-use skep_network::core::links::{TUNNEL_NAME, VXLAN_NAME};
+use skep_network::links::core::interfaces::{TUNNEL_NAME, VXLAN_NAME};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use ipnet::IpNet;
 
-use crate::core::published_ports::ranges;
+use crate::core::ports::ranges;
 
 /// Returns the commands that delete a table if it exists. `table` includes the family, as in `inet skep`. The
 /// commands first declare the table, because deleting a missing table is an error.

@@ -1,5 +1,5 @@
 //! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did
-//! not" and "nft refused to" come from here. The rules are in `core/firewall.rs` and
+//! not" and "nft refused to" come from here. The rules are in `firewall/core/ruleset.rs` and
 //! `core/container_*.rs`.
 
 use std::collections::BTreeSet;
@@ -11,11 +11,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::core::container_notrack::NOTRACK_SCRIPT;
-use crate::core::firewall::TABLE;
-use crate::core::firewall_errors::first_error;
-use crate::core::{deny_list, dns_rate_limit, nft_samples, port_forwarding};
+use crate::access::core::deny_list;
+use crate::core::tool_output::first_error;
+use crate::dns::core::rate_limit;
+use crate::firewall::core::notrack::NOTRACK_SCRIPT;
+use crate::firewall::core::ruleset::TABLE;
+use crate::firewall::core::samples;
 use crate::io::tool_error::ToolError;
+use crate::port_forwarding::core;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +43,7 @@ pub async fn exists() -> Result<bool, ToolError> {
 /// # Errors
 /// When nft is not installed.
 pub async fn has_forwarding_table() -> Result<bool, ToolError> {
-    has_chain("ip", port_forwarding::rules::TABLE, "skep_signs").await
+    has_chain("ip", core::rules::TABLE, "skep_signs").await
 }
 
 /// Replaces or removes the port forwarding table.
@@ -87,7 +90,7 @@ pub async fn has_deny_table(name: &str) -> Result<bool, ToolError> {
 /// # Errors
 /// When nft is missing or refuses the script.
 pub async fn remove() -> Result<(), ToolError> {
-    let dns_removal = dns_rate_limit::script(&BTreeSet::new());
+    let dns_removal = rate_limit::script(&BTreeSet::new());
     let deny_removal = deny_list::removal_script();
     let script = format!("{dns_removal}{deny_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
@@ -107,7 +110,7 @@ pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is missing or refuses a rule.
 pub async fn check() -> Result<(), ToolError> {
-    for script in nft_samples::scripts() {
+    for script in samples::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
     }
     Ok(())
@@ -140,7 +143,7 @@ async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result
 }
 
 /// Runs `command` with `input` on its stdin, under a timeout. Errors name the program as `tool`.
-pub(super) async fn run_with_input(
+pub(crate) async fn run_with_input(
     tool: &'static str,
     operation: &'static str,
     mut command: Command,

@@ -11,13 +11,14 @@ use skep_model::Address;
 use skep_model::api::dns::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::problems::Problem;
-use crate::driver::ApplyRequest;
-use crate::firewall_watcher::FirewallStatus;
+use crate::driver::core::records::ConnectedEndpoint;
+use crate::driver::io::state::ApplyRequest;
+use crate::encryption::io::tunnel;
+use crate::firewall::io::watcher::FirewallStatus;
 use crate::floating_ip::LocalIngress;
 use crate::gateway::core::config::GatewayInput;
-use crate::{DesiredNetworkState, NetworkError, tunnel};
+use crate::{DesiredNetworkState, NetworkError};
 
 #[derive(Debug)]
 pub enum ReconcilerRequest {

@@ -1,6 +1,6 @@
 //! The steps of one update of the node's network. An update writes the interfaces, the port reservations, the
 //! eBPF maps, the DNS table, the probes' peer list and the firewall. Problems in `skep status` such as
-//! "published port ... does not work on this node" come from here. `core/datapath_tables.rs` decides which
+//! "published port ... does not work on this node" come from here. `datapath/core/tables.rs` decides which
 //! tasks get connections.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,25 +17,32 @@ use skep_model::Assignments;
 use tokio::task::block_in_place;
 
 use super::NetworkReconciler;
-use crate::core::bridges::missing_aliases;
+use crate::access::core::allow_lists;
+use crate::access::core::deny_list::{DenyRules, DenyTable};
+use crate::bridges::core::gwbridge::missing_aliases;
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
-use crate::core::datapath_tables::{self, Inputs};
-use crate::core::deny_list::{DenyRules, DenyTable};
-use crate::core::driver_records::{Bridges, ConnectedEndpoint};
-use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
-use crate::core::floating_ip_placement::{Placements, placements};
-use crate::core::links::{Snapshot, are_node_links_intact, overlay_mtu};
-use crate::core::probe_keys::probe_keys;
+use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::problems::{self, Problem, Problems};
-use crate::core::published_ports::{Port, group_by_cause, protocol_name, published_ports};
-use crate::core::uplinks::{other_addresses, primary_addresses, reported_addresses, source_address, uplinks};
-use crate::core::{allow_lists, container_dns_table, peer_addresses, port_forwarding, source_port_remap};
+use crate::datapath::core::tables::{self, Inputs};
+use crate::dns::core::container_table;
+use crate::dns::io::host_settings;
+use crate::driver::core::records::{Bridges, ConnectedEndpoint};
+use crate::firewall::core::ruleset::{FirewallInputs, dedicated_ports, script};
 use crate::floating_ip::LocalIngress;
+use crate::floating_ip::core::placement::{Placements, placements};
 use crate::floating_ip::io::raw_socket;
 use crate::gateway::core::config::{GatewayInput, build_config};
-use crate::io::links::NodeLinks;
-use crate::io::port_forwarding_file::PortForwardingFile;
-use crate::io::{host_dns_settings, nft, sysctl};
+use crate::io::{nft, sysctl};
+use crate::links::core::interfaces::{Snapshot, are_node_links_intact, overlay_mtu};
+use crate::links::core::uplinks::{
+    other_addresses, primary_addresses, reported_addresses, source_address, uplinks,
+};
+use crate::links::io::netlink::NodeLinks;
+use crate::mesh::core::source_port_remap;
+use crate::peers::core::peer_addresses;
+use crate::peers::core::probes::probe_keys;
+use crate::port_forwarding::core;
+use crate::port_forwarding::io::file::PortForwardingFile;
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError};
 
 impl NetworkReconciler {
@@ -110,7 +117,7 @@ impl NetworkReconciler {
             self_index,
             mtu,
         };
-        let mut built = datapath_tables::build(&inputs);
+        let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
         built.tables.gwbridge = self.sync_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
@@ -119,7 +126,7 @@ impl NetworkReconciler {
         match PortForwardingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
             Ok(Some(host)) => {
-                problems.extend(port_forwarding::mesh::adapt(&mut built.tables.published, &host));
+                problems.extend(core::mesh::adapt(&mut built.tables.published, &host));
                 // Exempt the migration's hosts from bans. Hosts that are still in Swarm masquerade the
                 // clients that they forward, so a ban on such a host would block all of its clients.
                 let hosts = host.table.hosts.iter().filter(|_| !bans.list.is_empty());
@@ -135,7 +142,7 @@ impl NetworkReconciler {
         problems.extend(self.deny_list.problem.borrow().clone());
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
         // When a dead node returns, the load balancer chooses its tasks again. Open flows that went to other
-        // tasks meanwhile would be misrouted, so `flow_announcer.rs` must tell the other nodes where they
+        // tasks meanwhile would be misrouted, so `mesh/io/flow_announcer.rs` must tell the other nodes where they
         // are.
         let liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != alive;
         self.routes
@@ -152,8 +159,8 @@ impl NetworkReconciler {
         });
 
         // Update DNS, the gateway, the probes and the firewall.
-        let visible = datapath_tables::effective_assignments(&inputs);
-        let dns = Arc::new(container_dns_table::table(&visible, &namespaces(&locals)));
+        let visible = tables::effective_assignments(&inputs);
+        let dns = Arc::new(container_table::table(&visible, &namespaces(&locals)));
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);
         problems.extend(self.resolvers.problems());
@@ -225,7 +232,7 @@ impl NetworkReconciler {
 
     /// Reads the node's name servers again, because DHCP or a VPN may change them.
     fn read_name_servers(&self, problems: &mut Problems) {
-        match host_dns_settings::upstreams() {
+        match host_settings::upstreams() {
             Ok(servers) => {
                 publish(&self.sinks.name_servers, servers);
             }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use skep_network::core::links::{Link, Snapshot};
+use skep_network::links::core::interfaces::{Link, Snapshot};
 
 /// A network interface (NIC), as recorded while it had one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_network::io::links::Links;
+use skep_network::links::io::netlink::Links;
 
 use super::stored_addresses::{addresses, record_interfaces};
 use super::{Daemon, State, resume_after_restart};

@@ -16,9 +16,10 @@ use skep_host::io::system;
 use skep_manager::ControlError;
 use skep_manager::state_dir::list_retained;
 use skep_model::api::finding::Finding;
-use skep_network::core::connectivity::messages::data_path_port;
+use skep_network::connectivity::core::messages::data_path_port;
 use skep_network::core::problems::Problem;
-use skep_network::core::{peer_addresses, tunnel};
+use skep_network::encryption::core::tunnel;
+use skep_network::peers::core::peer_addresses;
 use skep_process::installed::Program;
 
 use super::{Daemon, State, warnings};

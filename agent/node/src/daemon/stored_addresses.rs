@@ -10,7 +10,7 @@ use skep_host::core::nat_addresses::Nat;
 use skep_host::error_format::chain;
 use skep_manager::{MemberInfo, state_dir};
 use skep_model::desired_state::DesiredState;
-use skep_network::core::links::Snapshot;
+use skep_network::links::core::interfaces::Snapshot;
 
 use crate::core::replacement_address::{AddressChange, detect_change, update_nics};
 use crate::io::assignment_cache::AssignmentCache;

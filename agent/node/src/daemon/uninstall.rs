@@ -17,7 +17,7 @@ use skep_host::options::Options;
 use skep_host::{config, docker_socket, say, say_error};
 use skep_manager::{Clock, Identity, MemberInfo, state_dir};
 use skep_migrate_common::port_forwarding;
-use skep_network::io::port_forwarding_file::PortForwardingFile;
+use skep_network::port_forwarding::io::file::PortForwardingFile;
 use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 
 use super::leave::{remove_containers, wipe};

@@ -1,12 +1,12 @@
 //! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong
-//! clock or a subnet that is used twice. `agent/network/src/connectivity.rs` runs the checks that find these
+//! clock or a subnet that is used twice. `agent/network/src/connectivity/io/tester.rs` runs the checks that find these
 //! problems.
 
 use std::collections::BTreeSet;
 
 use skep_model::Assignments;
 use skep_model::api::finding::Finding;
-use skep_network::core::connectivity::messages::FaultFormatter;
+use skep_network::connectivity::core::messages::FaultFormatter;
 use skep_orchestrator::clock_skew;
 use skep_orchestrator::network::encryption;
 

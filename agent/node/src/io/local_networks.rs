@@ -11,7 +11,7 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, Ro
 use rtnetlink::{RouteMessageBuilder, new_connection};
 use skep_host::error_format::chain;
 use skep_network::core::constants::ROUTE_PROTOCOL;
-use skep_network::io::links::{LinkError, Links, netlink_error};
+use skep_network::links::io::netlink::{LinkError, Links, netlink_error};
 use tokio::time::sleep;
 
 use crate::core::local_networks::local_networks;

@@ -10,7 +10,7 @@ use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use skep_network::floating_ip::io::anycast::AnycastRoutes;
-use skep_network::io::links::LinkError;
+use skep_network::links::io::netlink::LinkError;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -1,5 +1,5 @@
 //! Writes the `/etc/resolv.conf` and `/etc/hosts` of tasks on overlay networks.
-//! `agent/network/src/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
+//! `agent/network/src/dns/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
 //!
 //! Older Engines start a container without waiting until Skep listens at 127.0.0.11 inside it. So resolv.conf
 //! first points to the node's link-local resolver, and switches to 127.0.0.11 once Skep listens there. That
@@ -19,9 +19,9 @@ use skep_host::error_format::chain;
 use skep_model::{Assignments, TaskAssignment, v4};
 use skep_network::Network;
 use skep_network::core::constants::RESOLVER;
-use skep_network::core::container_dns_table::DOCKER_RESOLVER;
-use skep_network::core::resolv_conf::resolv_conf as format_resolv_conf;
-use skep_network::io::host_dns_settings;
+use skep_network::dns::core::container_table::DOCKER_RESOLVER;
+use skep_network::dns::core::resolv_conf::resolv_conf as format_resolv_conf;
+use skep_network::dns::io::host_settings;
 
 use crate::core::etc_hosts;
 
@@ -57,7 +57,7 @@ pub fn create(
     let dns = task.spec.container.dns.as_ref();
     let mut files = vec![(
         RESOLV_CONF,
-        format_resolv_conf(RESOLVER, &host_dns_settings::defaults()?, dns),
+        format_resolv_conf(RESOLVER, &host_settings::defaults()?, dns),
     )];
     if etc_hosts::hostname_addresses(task, assignments).is_some() {
         files.push((HOSTS, String::new()));
@@ -97,7 +97,7 @@ pub async fn fill_hosts(
 }
 
 async fn host_gateway(engine: &Engine) -> Result<String, HostsError> {
-    match etc_hosts::configured_gateway(&in_place(host_dns_settings::daemon_json)?) {
+    match etc_hosts::configured_gateway(&in_place(host_settings::daemon_json)?) {
         Some(address) => Ok(address),
         None => engine.bridge_gateway().await?.ok_or(HostsError::NoGateway),
     }

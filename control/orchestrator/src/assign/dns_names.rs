@@ -1,5 +1,5 @@
 //! Lists the DNS names of one task: its container's name, short id and host name.
-//! `agent/network/src/core/container_dns_table.rs` adds the service's names.
+//! `agent/network/src/dns/core/container_table.rs` adds the service's names.
 
 use skep_model::Task;
 use skep_template::{TemplateValues, expand};

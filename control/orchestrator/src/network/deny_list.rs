@@ -1,5 +1,5 @@
 //! Reads the deny list of published ports (`skep ingress deny`), and parses its entries. `apply/deny_list.rs`
-//! changes the list. Nodes enforce it in `agent/network/src/deny_list.rs`.
+//! changes the list. Nodes enforce it in `agent/network/src/access/io/deny_list.rs`.
 
 use ipnet::IpNet;
 use skep_model::container_routers::overlaps;

@@ -1,5 +1,5 @@
 //! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file validates
-//! zone names and selects the service data that nodes need. `agent/network/src/core/dns_zones.rs` resolves
+//! zone names and selects the service data that nodes need. `agent/network/src/dns/core/zones.rs` resolves
 //! names, and `dns/src/zone_catalog/zone.rs` builds the responses.
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_network::core::peer_addresses::is_public;
+use skep_network::peers::core::peer_addresses::is_public;
 
 use super::peer::{ENCRYPTED, PLAIN, PeerReport, SourceAddress};
 use crate::commands::tables;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_host::core::iptables::is_docker_bridge;
-use skep_network::core::address_set::AddressSet;
+use skep_network::access::core::address_set::AddressSet;
 
 use super::rule::{self, Action, Chains, Packet, RuleMatch, parse_addresses};
 

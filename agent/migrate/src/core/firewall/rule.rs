@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_host::core::iptables::split_words;
-use skep_network::core::address_set::AddressSet;
+use skep_network::access::core::address_set::AddressSet;
 
 /// The iptables match modules for which `-m NAME` alone counts as matching every packet. Only the module's
 /// options restrict the match.

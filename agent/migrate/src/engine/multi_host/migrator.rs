@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_host::say;
 use skep_model::{Node, NodeId, NodeSpec};
-use skep_network::core::port_forwarding::table::ForwardingTable;
+use skep_network::port_forwarding::core::table::ForwardingTable;
 use skep_orchestrator::snapshot;
 use skep_orchestrator::state::{ClusterState, is_job};
 use tokio::time::sleep;

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_model::{NodeId, ServiceId};
-use skep_network::core::port_forwarding::table::ForwardingTable;
+use skep_network::port_forwarding::core::table::ForwardingTable;
 
 /// Marks a line that holds a response. All other lines are for the user.
 pub const RESPONSE_PREFIX: &str = "skep-response: ";

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 use skep_model::{Assignments, MetricsAssignment, NodeId};
 use skep_network::core::constants::RESOLVER;
-use skep_network::core::peer_addresses;
+use skep_network::peers::core::peer_addresses;
 
 /// Whether a client may read the metrics. The swarm's nodes and containers are always allowed. Local
 /// containers connect from their overlay address, and remote ones from their node's address.

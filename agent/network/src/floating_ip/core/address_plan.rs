@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::core::floating_ip_placement::Placements;
+use crate::floating_ip::core::placement::Placements;
 
 /// Skep's addresses and routes on this node, each with its interface index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,7 +68,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::floating_ip_placement::{Interface, Placement};
+    use crate::floating_ip::core::placement::{Interface, Placement};
 
     fn placements(routed: &[bool]) -> Placements {
         let placement = |(n, &routed): (usize, &bool)| {

@@ -9,7 +9,7 @@ use skep_failover::LeaseStatus;
 use skep_model::api::ingress::{FloatingIpStatus, ProviderInfo};
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
-use crate::core::floating_ip_placement::Placements;
+use crate::floating_ip::core::placement::Placements;
 
 /// Returns one row per floating IP, sorted by the address's text.
 pub fn status_rows(

@@ -13,11 +13,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::core::floating_ip_placement::Placements;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::address_plan::{Change, plan_changes};
+use crate::floating_ip::core::placement::Placements;
 use crate::floating_ip::io::interface_addresses::Interfaces;
-use crate::io::links::LinkError;
+use crate::links::io::netlink::LinkError;
 
 /// How often addresses are renewed. An address's lifetime is about three times this interval.
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);

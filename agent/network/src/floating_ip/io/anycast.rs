@@ -10,9 +10,9 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, Ro
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use crate::core::constants::ROUTE_PROTOCOL;
-use crate::core::links::LOOPBACK_INDEX;
-use crate::io::links::parse::read_subnet;
-use crate::io::links::{LinkError, connect, netlink_error};
+use crate::links::core::interfaces::LOOPBACK_INDEX;
+use crate::links::io::netlink::{LinkError, connect, netlink_error};
+use crate::links::io::parse::read_subnet;
 
 /// The number of the routing table with the anycast routes. Users write this number into the configuration of
 /// their BGP daemon.

@@ -21,10 +21,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::DesiredNetworkState;
-use crate::core::peer_addresses;
-use crate::core::probe_keys::probe_keys;
 use crate::floating_ip::core::dsr_check::{DsrDetector, SEND_INTERVAL, build_packet, verify_packet};
 use crate::floating_ip::core::status::node_name;
+use crate::peers::core::peer_addresses;
+use crate::peers::core::probes::probe_keys;
 
 /// Delay before the socket is reopened after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(60);

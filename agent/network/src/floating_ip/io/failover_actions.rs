@@ -17,9 +17,9 @@ use skep_failover::{LeaseStatus, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::core::floating_ip_placement::Interface;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{announcement_delay, announcements};
+use crate::floating_ip::core::placement::Interface;
 use crate::floating_ip::io::provider::{Lease, Leases};
 use crate::floating_ip::io::raw_socket::RawSocket;
 use crate::floating_ip::io::router_check::LastReplies;

@@ -17,8 +17,8 @@ use skep_ebpf_loader::ADDRESS_LIFETIME_S;
 
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::floating_ip::core::address_plan::{Change, Installed};
-use crate::io::links::parse::{is_floating_ip, read_subnet};
-use crate::io::links::{LinkError, connect, netlink_error};
+use crate::links::io::netlink::{LinkError, connect, netlink_error};
+use crate::links::io::parse::{is_floating_ip, read_subnet};
 
 /// A high metric, so that any other route to the subnet takes precedence.
 const ROUTE_METRIC: u32 = 4096;

@@ -14,9 +14,9 @@ use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::core::floating_ip_placement::Interface;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::announce::{ARP_FRAME_LEN, arp_request, parse_arp_reply};
+use crate::floating_ip::core::placement::Interface;
 use crate::floating_ip::io::raw_socket::{RawSocket, RawSocketError};
 
 /// The time of each router's last ARP reply, by interface index and router address.

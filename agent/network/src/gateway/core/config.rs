@@ -12,8 +12,8 @@ use skep_model::{
 };
 use skep_routing::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 
-use crate::core::deny_list::DenyRules;
-use crate::core::driver_records::ConnectedEndpoint;
+use crate::access::core::deny_list::DenyRules;
+use crate::driver::core::records::ConnectedEndpoint;
 
 /// Everything that the agent sends to the gateway: the configuration and the deny list. Each gateway process
 /// gets the complete deny list once, and then only its changes.

@@ -1,0 +1,127 @@
+//! Defines how containers on overlay networks interact with the host's bridges. As in Swarm, the host sees
+//! these containers on `docker_gwbridge`, and they cannot reach containers on Docker's bridge networks.
+//!
+//! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet,
+//! and the data plane translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
+use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
+use skep_model::GWBRIDGE;
+
+use crate::core::problems::Problem;
+use crate::driver::core::records::{Bridges, ConnectedEndpoint};
+use crate::links::core::interfaces::Snapshot;
+
+impl Bridges {
+    pub fn gwbridge_name(&self) -> &str {
+        self.gwbridge.as_deref().unwrap_or(GWBRIDGE)
+    }
+
+    /// The indexes of the bridges into which containers may open connections.
+    pub fn reachable(&self, snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> BTreeSet<u32> {
+        let foreign = self.foreign.iter().filter_map(|name| snapshot.by_name(name));
+        let uplinks = uplinks
+            .iter()
+            .filter(|uplink| !uplink.is_secondary)
+            .map(|uplink| uplink.ifindex);
+        foreign.map(|link| link.index).chain(uplinks).collect()
+    }
+
+    /// The data plane's entry for `docker_gwbridge`. Endpoints on internal networks get no alias.
+    pub fn gwbridge_entry(
+        &self,
+        snapshot: &Snapshot,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
+    ) -> Option<GwbridgeEntry> {
+        let link = snapshot.by_name(self.gwbridge_name()).filter(|link| link.up)?;
+        let address = link.subnets.iter().find_map(|subnet| match subnet {
+            IpNet::V4(subnet) if alias(*subnet, 0).is_some() => Some(*subnet),
+            _ => None,
+        })?;
+        let aliases = locals
+            .values()
+            .filter_map(|local| Some((local.address, alias(address, local.alias_index?)?)));
+        Some(GwbridgeEntry {
+            ifindex: link.index,
+            mac: link.mac.as_slice().try_into().ok()?,
+            address,
+            aliases: aliases.collect(),
+        })
+    }
+}
+
+/// The lowest address in the subnet of `docker_gwbridge` that can be an endpoint's alias. The first eighth of
+/// the subnet is left to Docker, which assigns the lowest addresses first.
+pub fn first_alias(bridge: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from_bits(
+        bridge
+            .network()
+            .to_bits()
+            .saturating_add(bridge.hostmask().to_bits() / 8 + 1),
+    )
+}
+
+/// Returns the alias with this index. Aliases count down from the top of the subnet, and skip the bridge's
+/// own address.
+fn alias(bridge: Ipv4Net, index: u32) -> Option<Ipv4Addr> {
+    let candidate = bridge.broadcast().to_bits().checked_sub(index + 1)?;
+    let alias = candidate.checked_sub(u32::from(candidate <= bridge.addr().to_bits()))?;
+    Some(Ipv4Addr::from_bits(alias)).filter(|alias| *alias >= first_alias(bridge))
+}
+
+/// The prefixes that cover all aliases. The host routes them to the data plane instead of the bridge.
+pub fn alias_routes(bridge: Ipv4Net) -> Ipv4Subnets {
+    Ipv4Subnets::new(first_alias(bridge), bridge.broadcast(), 0)
+}
+
+/// Warns if an endpoint should have an alias address on `docker_gwbridge`, but has none.
+pub fn missing_aliases(
+    entry: Option<&GwbridgeEntry>,
+    locals: &BTreeMap<String, ConnectedEndpoint>,
+) -> Option<Problem> {
+    let expected = locals
+        .values()
+        .filter(|local| local.alias_index.is_some())
+        .count();
+    let cause = match entry {
+        None if expected > 0 => "is missing or down",
+        Some(entry) if entry.aliases.len() < expected => "has too few addresses",
+        _ => return None,
+    };
+    Some(Problem::warning(
+        "network-problem",
+        format!(
+            "{GWBRIDGE} {cause}: some containers do not reach this host at their gateway, and IPv6 clients do not reach their ports"
+        ),
+        "remove the network docker_gwbridge if it exists, then run: docker network create -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn aliases_are_unique_and_routed() {
+        for (bridge, count) in [
+            ("172.18.0.1/24", 223),
+            ("172.18.0.254/24", 222),
+            ("172.18.0.100/24", 222),
+            ("172.18.0.1/32", 0),
+        ] {
+            let bridge: Ipv4Net = bridge.parse().unwrap();
+            let aliases: Vec<Ipv4Addr> = (0..300).filter_map(|index| alias(bridge, index)).collect();
+            assert_eq!(aliases.len(), count, "{bridge}");
+            assert!(aliases.is_sorted_by(|one, next| one > next));
+            assert!(!aliases.contains(&bridge.addr()));
+            assert!(
+                aliases
+                    .iter()
+                    .all(|alias| alias_routes(bridge).any(|route| route.contains(alias)))
+            );
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Combines the entries of all features into the tables of the eBPF data plane, and writes them to the
+//! kernel.
+
+pub(crate) mod core;

@@ -1,0 +1,3 @@
+//! Builds the data plane's tables.
+
+pub(crate) mod tables;

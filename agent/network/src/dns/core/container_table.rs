@@ -1,0 +1,314 @@
+//! Builds the table of names that containers can resolve. If a container is on a non-internal network, it can
+//! also resolve names outside the swarm. Some containers also use Docker's own resolver.
+//! `dns/src/core/lookup.rs` answers the queries.
+//!
+//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and
+//! aliases resolve to its VIP, or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks,
+//! and each container has its own names, which include its host name. A task without a health check gets its
+//! names as soon as it starts, even before it listens. The ingress network has no names, because services do
+//! not reach each other through it.
+//!
+//! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
+//! container. That resolver also knows the `--dns` servers and the names on the node's local networks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_dns::{Client, ContainerResolver, Egress, StartingTask, Table, Zone};
+use skep_model::{
+    Address, Assignments, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment, NetworkId,
+    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
+};
+
+use crate::core::constants::DNS_PORT;
+use crate::policy::core::rules::{self, Isolation};
+
+/// Docker's embedded resolver, in each container that is on a user-defined network.
+pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local
+/// containers, by address.
+pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
+    let builder = TableBuilder::new(assignments, namespaces);
+    let mut table = Table::default();
+    for network in assignments.networks.values().filter(|network| !network.ingress) {
+        table
+            .networks
+            .insert(network.network_id.to_string(), builder.zone(network));
+    }
+    table.clients = builder.clients(namespaces);
+    table
+}
+
+/// The assignments, indexed for building the table, and the local containers that may send queries.
+struct TableBuilder<'a> {
+    assignments: &'a Assignments,
+    containers: BTreeMap<String, Container<'a>>,
+    /// The services on each network, by network id.
+    services: BTreeMap<&'a NetworkId, Vec<&'a ServiceAssignment>>,
+    /// The endpoints on each network, by network id. Draining endpoints are omitted, because names do not
+    /// resolve to them.
+    endpoints: BTreeMap<&'a NetworkId, Vec<&'a EndpointAssignment>>,
+}
+
+/// A local container.
+#[derive(Default)]
+struct Container<'a> {
+    attachments: Vec<&'a NetworkAttachment>,
+    /// Whether to query Docker's resolver in the container. That resolver may know more names than the node's
+    /// DNS servers.
+    uses_docker_resolver: bool,
+    /// Whether the container has `NET_ADMIN`, and so may run a VPN. If the node forwarded such a container's
+    /// queries, they would bypass the container's tunnel and firewall.
+    has_net_admin: bool,
+    service_id: &'a str,
+    workload: Option<&'a WorkloadAssignment>,
+    /// Whether the task was created with egress rules. This matters after the service is removed, when
+    /// `workload` is `None`: a task that had egress rules may then resolve no external name.
+    had_egress_rules: bool,
+    /// The aliases of `--link`, by network id. See [`Client::links`].
+    links: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl<'a> TableBuilder<'a> {
+    fn new(assignments: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
+        let mut containers: BTreeMap<String, Container> = BTreeMap::new();
+        // Find the DNS clients in the task assignments, not in the endpoints: a task sends queries from its
+        // start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their
+        // addresses may have been reassigned.
+        let tasks = assignments.tasks.values();
+        for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
+            let container = Container {
+                attachments: task.networks.iter().collect(),
+                uses_docker_resolver: task.needs_docker_resolver(),
+                has_net_admin: task.routes_own_dns(),
+                workload: task.workload.as_ref(),
+                // A removed service has no rules any more, but its tasks must stay confined.
+                had_egress_rules: task.service.labels.contains_key(EGRESS_LABEL),
+                service_id: &task.service_id,
+                links: BTreeMap::new(),
+            };
+            containers.insert(format!("task/{}", task.id), container);
+        }
+        for attachment in assignments.attachments.values() {
+            // A standalone container has one attachment for each network. During `docker network connect`,
+            // the new attachment has a namespace before it has a container id.
+            let mut addresses = attachment.network.addresses.iter();
+            let namespace = addresses.find_map(|address| namespaces.get(&address.ip()));
+            let container = match (namespace, attachment.container_id.as_str()) {
+                (Some(path), _) => format!("namespace/{}", path.display()),
+                (None, "") => format!("attachment/{}", attachment.id),
+                (None, id) => format!("container/{id}"),
+            };
+            let container = containers.entry(container).or_default();
+            container.attachments.push(&attachment.network);
+            container.uses_docker_resolver = true;
+            let endpoint = assignments
+                .endpoints
+                .get(&format!("{}/{}", attachment.network.network_id, attachment.id));
+            container.workload = container
+                .workload
+                .or(endpoint.and_then(|endpoint| endpoint.workload.as_ref()));
+            let links = attachment
+                .links
+                .iter()
+                .map(|(alias, name)| (key(alias), key(name)));
+            container
+                .links
+                .insert(attachment.network.network_id.to_string(), links.collect());
+        }
+        let mut services: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
+        for service in assignments.services.values() {
+            services.entry(&service.network_id).or_default().push(service);
+        }
+        let mut endpoints: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
+        for endpoint in assignments
+            .endpoints
+            .values()
+            .filter(|endpoint| !endpoint.draining || endpoint.resolves_early)
+        {
+            endpoints.entry(&endpoint.network_id).or_default().push(endpoint);
+        }
+        Self {
+            assignments,
+            containers,
+            services,
+            endpoints,
+        }
+    }
+
+    fn zone(&self, network: &NetworkAssignment) -> Zone {
+        let mut zone = Zone {
+            name: network.name.clone(),
+            ..Zone::default()
+        };
+        let id = &network.network_id;
+        let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
+        let mut tasks: BTreeMap<&ServiceId, Vec<&EndpointAssignment>> = BTreeMap::new();
+        for endpoint in endpoints {
+            tasks.entry(&endpoint.service_id).or_default().push(endpoint);
+        }
+        for service in self.services.get(id).into_iter().flatten() {
+            let service_tasks = tasks.remove(&service.service_id).unwrap_or_default();
+            add_service(&mut zone, service, &service_tasks);
+        }
+        for endpoint in endpoints {
+            let addresses = ips(&endpoint.addresses);
+            for name in &endpoint.names {
+                add_endpoints(&mut zone, name, &[endpoint]);
+            }
+            if let Some(name) = endpoint.names.first() {
+                let records = addresses.into_iter().map(|address| (address, name.clone()));
+                zone.reverse.extend(records);
+            }
+        }
+        if let Some(isolation) = Isolation::of(network).filter(|isolation| !isolation.audit) {
+            let services = self.services.get(id).into_iter().flatten();
+            let services = services.map(|service| (&service.workload, &service.vips));
+            let endpoints = endpoints
+                .iter()
+                .map(|endpoint| (&endpoint.workload, &endpoint.addresses));
+            zone.audiences = audiences(&isolation, services.chain(endpoints));
+        }
+        zone
+    }
+
+    fn clients(&self, namespaces: &BTreeMap<IpAddr, PathBuf>) -> BTreeMap<IpAddr, Client> {
+        let mut clients = BTreeMap::new();
+        for container in self.containers.values() {
+            let attachments = &container.attachments;
+            let addresses = || {
+                let all = attachments.iter().flat_map(|attached| &attached.addresses);
+                all.map(|address| address.ip())
+            };
+            let namespace = addresses().find_map(|address| namespaces.get(&address));
+            let mut networks: Vec<&NetworkAssignment> = attachments
+                .iter()
+                .filter_map(|attached| self.assignments.networks.get(&attached.network_id))
+                .collect();
+            // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
+            networks.sort_by_key(|network| (network.internal, &network.name));
+            // `internal_only` is also true while none of the container's networks is known yet, so that no
+            // query can leak to outside servers.
+            let internal_only = networks.iter().all(|network| network.internal);
+            // Hide the swarm's names from the HTTP gateway. Otherwise any container on the gateway's networks
+            // could take the name of an external authentication server. The gateway does not need the swarm's
+            // names, because the managers resolve them on its behalf.
+            let mut gateways = self.assignments.gateways.values();
+            if gateways.any(|gateway| gateway.service_id == container.service_id) {
+                networks.clear();
+            }
+            let egress = match container.workload {
+                Some(workload) => rules::dns_egress(workload),
+                None => container.had_egress_rules.then(Egress::default),
+            };
+            // A container with `NET_ADMIN` may run a VPN, so its queries are forwarded from inside its own
+            // network namespace. This is not done if the container has egress rules, because those rules may
+            // block the queries on their way from the container to the node's name servers.
+            let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
+            let client = Client {
+                identities: container.workload.map(rules::identities).unwrap_or_default(),
+                egress: egress.map(Arc::new),
+                networks: networks
+                    .iter()
+                    .filter(|network| !network.ingress && !network.is_node_local())
+                    .map(|network| network.network_id.to_string())
+                    .collect(),
+                internal_only,
+                service_id: container.service_id.to_string(),
+                links: container.links.clone(),
+                resolver: namespace
+                    .filter(|_| container.uses_docker_resolver || is_vpn)
+                    .map(|namespace| ContainerResolver {
+                        namespace: namespace.clone(),
+                        address: SocketAddr::new(DOCKER_RESOLVER.into(), DNS_PORT),
+                    }),
+            };
+            // A query may come from any of the container's addresses, ingress included.
+            clients.extend(addresses().map(|address| (address, client.clone())));
+        }
+        clients
+    }
+}
+
+/// Returns, for each address on an isolated network, the services and stacks that may resolve the address.
+/// They are given as hashes of their names ([`rules::identities`]).
+fn audiences<'a>(
+    isolation: &Isolation,
+    owners: impl Iterator<Item = (&'a Option<WorkloadAssignment>, &'a Vec<Address>)>,
+) -> BTreeMap<IpAddr, Arc<BTreeSet<u64>>> {
+    let mut by_name: BTreeMap<&str, Arc<BTreeSet<u64>>> = BTreeMap::new();
+    let mut audiences = BTreeMap::new();
+    for (workload, addresses) in owners {
+        let audience = workload.as_ref().map_or_else(Arc::default, |workload| {
+            let cached = by_name.entry(&workload.name);
+            cached
+                .or_insert_with(|| Arc::new(isolation.audience(workload)))
+                .clone()
+        });
+        audiences.extend(addresses.iter().map(|address| (address.ip(), audience.clone())));
+    }
+    audiences
+}
+
+fn add_service(zone: &mut Zone, service: &ServiceAssignment, tasks: &[&EndpointAssignment]) {
+    let vips = ips(&service.vips);
+    for name in std::iter::once(&service.name).chain(&service.aliases) {
+        if vips.is_empty() {
+            add_endpoints(zone, name, tasks);
+        } else {
+            add_name(zone, name, &vips);
+        }
+        add_endpoints(zone, &format!("tasks.{name}"), tasks);
+    }
+    zone.reverse
+        .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
+}
+
+fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment]) {
+    let mut running = Vec::new();
+    for endpoint in endpoints {
+        if !endpoint.resolves_early {
+            running.extend(ips(&endpoint.addresses));
+            continue;
+        }
+        let starting = zone.starting.entry(key(name)).or_default();
+        for address in ips(&endpoint.addresses) {
+            if starting.iter().all(|task| task.address != address) {
+                starting.push(StartingTask {
+                    service_id: endpoint.service_id.to_string(),
+                    address,
+                });
+            }
+        }
+    }
+    add_name(zone, name, &running);
+}
+
+/// The form in which the table stores a name.
+fn key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and
+/// must not be forwarded to other servers.
+fn add_name(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
+    if name.is_empty() {
+        return;
+    }
+    let existing = zone.names.entry(key(name)).or_default();
+    for address in addresses {
+        if !existing.contains(address) {
+            existing.push(*address);
+        }
+    }
+}
+
+fn ips(addresses: &[Address]) -> Vec<IpAddr> {
+    addresses.iter().map(|address| address.ip()).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`,
+//! `/etc/resolv.conf` or systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use skep_common::{FileContext, FileError, default_if_not_found};
+use skep_model::DnsConfig;
+
+use crate::core::constants::DNS_PORT;
+use crate::dns::core::resolv_conf;
+
+const DAEMON_JSON: &str = "/etc/docker/daemon.json";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads
+/// [`SYSTEMD_PATH`] instead, as Docker does.
+pub(crate) const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
+
+/// The node's name servers, in order. Empty if there is no file.
+///
+/// # Errors
+/// When a file exists but cannot be read.
+pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
+    let configured: Vec<SocketAddr> = defaults()?
+        .nameservers
+        .iter()
+        .filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, DNS_PORT)))
+        .collect();
+    if !configured.is_empty() {
+        return Ok(configured);
+    }
+    let servers = read_servers(RESOLV_CONF)?;
+    if matches!(servers[..], [only] if only.ip() == STUB_RESOLVER) {
+        let systemd_servers = read_servers(SYSTEMD_PATH)?;
+        if !systemd_servers.is_empty() {
+            return Ok(systemd_servers);
+        }
+    }
+    Ok(servers)
+}
+
+/// Reads the default DNS settings of containers. See [`resolv_conf::defaults`].
+///
+/// # Errors
+/// When a file exists but cannot be read.
+pub fn defaults() -> Result<DnsConfig, FileError> {
+    Ok(resolv_conf::defaults(
+        &read_or_empty(RESOLV_CONF)?,
+        &daemon_json()?,
+    ))
+}
+
+/// The contents of Docker's `daemon.json`. Empty if there is no file.
+///
+/// # Errors
+/// When the file exists but cannot be read.
+pub fn daemon_json() -> Result<String, FileError> {
+    read_or_empty(DAEMON_JSON)
+}
+
+fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+    let text = read_or_empty(path)?;
+    Ok(skep_dns::core::resolv_conf::parse_nameservers(&text))
+}
+
+fn read_or_empty(path: &'static str) -> Result<String, FileError> {
+    default_if_not_found(fs::read_to_string(path)).on_file("read", path)
+}

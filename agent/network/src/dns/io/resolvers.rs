@@ -1,0 +1,185 @@
+//! Serves DNS at 127.0.0.11 inside each container that is on an overlay network. As in Swarm, queries never
+//! leave the container's loopback, so its own firewall and routes (a VPN with a kill switch) do not affect
+//! them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::backoff::Backoff;
+use skep_dns::{Handle, Table};
+use skep_host::error_format::chain;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::dns::io::container_sockets::{self, SandboxError};
+use crate::driver::core::records::ConnectedEndpoint;
+
+/// How often to check whether a new container's network namespace exists, during `FAST_POLL_DURATION`. The
+/// interval is short because DNS must work when the container's process starts. Older Engines create the
+/// namespace only tens of milliseconds before that, after their network drivers have responded.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// Limits the concurrent `nft` processes. After a restart of the agent, every container needs an `nft` run at
+/// the same time.
+const MAX_CONCURRENT_REDIRECTS: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    Starting,
+    Ready,
+    Failed(String),
+}
+
+/// The status of each container's resolver, by the container's number ([`ConnectedEndpoint::container`]).
+pub type Statuses = BTreeMap<u32, Status>;
+
+/// The resolvers of all local containers.
+pub struct Resolvers {
+    shared: Arc<Shared>,
+    by_container: BTreeMap<u32, Resolver>,
+}
+
+struct Shared {
+    server: Handle,
+    statuses: watch::Sender<Statuses>,
+    redirects: Semaphore,
+}
+
+struct Resolver {
+    client: watch::Sender<IpAddr>,
+    /// The async task that serves DNS. It owns the sockets, which keep the container's namespace alive.
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Resolvers {
+    pub fn new(server: Handle) -> Self {
+        let shared = Shared {
+            server,
+            statuses: watch::Sender::default(),
+            redirects: Semaphore::new(MAX_CONCURRENT_REDIRECTS),
+        };
+        Self {
+            shared: Arc::new(shared),
+            by_container: BTreeMap::new(),
+        }
+    }
+
+    pub fn statuses(&self) -> watch::Receiver<Statuses> {
+        self.shared.statuses.subscribe()
+    }
+
+    /// Starts resolvers for new containers, and stops the resolvers of containers that are gone. The caller
+    /// must already have given `table` to the DNS server.
+    pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
+        let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
+        for local in locals.values() {
+            let chosen = desired.entry(local.container).or_insert(local);
+            // Prefer an address that the DNS table knows. While a container leaves a network, its address on
+            // that network may already be gone from the table.
+            if !table.clients.contains_key(&chosen.address.into()) {
+                *chosen = local;
+            }
+        }
+        self.by_container.retain(|number, _| desired.contains_key(number));
+        self.shared.statuses.send_modify(|statuses| {
+            statuses.retain(|number, _| desired.contains_key(number));
+            for number in desired.keys() {
+                statuses.entry(*number).or_insert(Status::Starting);
+            }
+        });
+        for (number, local) in desired {
+            let resolver = self.by_container.entry(number).or_insert_with(|| {
+                let client = watch::Sender::new(local.address.into());
+                let task = self
+                    .shared
+                    .clone()
+                    .run(number, local.namespace.clone(), client.subscribe());
+                Resolver {
+                    client,
+                    _task: AbortOnDropHandle::new(tokio::spawn(task)),
+                }
+            });
+            resolver.client.send_replace(local.address.into());
+        }
+    }
+
+    /// One message for each container whose resolver has failed.
+    pub fn problems(&self) -> Vec<String> {
+        let statuses = self.shared.statuses.borrow();
+        let problems = self.by_container.iter().filter_map(|(number, resolver)| {
+            let Status::Failed(error) = statuses.get(number)? else {
+                return None;
+            };
+            let address = *resolver.client.borrow();
+            Some(format!(
+                "DNS does not work in the container with address {address}: {error}"
+            ))
+        });
+        problems.collect()
+    }
+}
+
+impl Shared {
+    async fn run(self: Arc<Self>, number: u32, namespace: PathBuf, client: watch::Receiver<IpAddr>) {
+        let mut backoff = RETRY_BACKOFF;
+        loop {
+            wait_for_namespace(&namespace).await;
+            let Err(error) = self.serve(number, &namespace, client.clone()).await else {
+                return;
+            };
+            sleep(backoff.next(rand::random())).await;
+            // An error is expected if the container has ended meanwhile.
+            if container_sockets::exists(&namespace) {
+                self.set_status(number, Status::Failed(chain(&error)));
+            }
+        }
+    }
+
+    /// Serves one container's DNS queries, and installs the rules that redirect the queries to Skep's
+    /// sockets. Serving does not wait for the rules, because after an agent restart the previous agent's
+    /// rules already redirect queries.
+    async fn serve(
+        &self,
+        number: u32,
+        namespace: &Path,
+        client: watch::Receiver<IpAddr>,
+    ) -> Result<(), SandboxError> {
+        let sockets = container_sockets::bind(namespace)?;
+        let serve = async {
+            self.server.clone().serve_container(sockets, client).await;
+            Ok::<_, SandboxError>(())
+        };
+        let redirect = async {
+            let _permit = self.redirects.acquire().await;
+            container_sockets::redirect(namespace).await?;
+            self.set_status(number, Status::Ready);
+            Ok(())
+        };
+        tokio::try_join!(serve, redirect).map(drop)
+    }
+
+    fn set_status(&self, number: u32, status: Status) {
+        self.statuses.send_modify(|statuses| {
+            statuses.entry(number).and_modify(|current| *current = status);
+        });
+    }
+}
+
+async fn wait_for_namespace(namespace: &Path) {
+    let start = Instant::now();
+    while !container_sockets::exists(namespace) {
+        let is_new = start.elapsed() < FAST_POLL_DURATION;
+        sleep(if is_new {
+            FAST_POLL_INTERVAL
+        } else {
+            SLOW_POLL_INTERVAL
+        })
+        .await;
+    }
+}

@@ -1,0 +1,64 @@
+//! Queries the Engine whenever a bridge appears or disappears, to learn which of the host's bridges belong to
+//! Docker. `bridges/core/gwbridge.rs` uses the result.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_docker::engine::Engine;
+use skep_host::error_format::chain;
+use skep_model::GWBRIDGE;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::driver::core::records::Bridges;
+use crate::{Driver, NetworkError};
+
+/// How long to wait before classifying a new bridge. Docker creates a bridge before it lists the network, so
+/// the bridge would at first not seem to be Docker's.
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
+/// How often the bridges that are not Docker's are checked again. Docker can adopt such a bridge without any
+/// change to the interfaces.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps track of which bridges belong to Docker. `interfaces` has the names of all bridges of the host.
+pub async fn run(engine: Engine, driver: Driver, mut interfaces: watch::Receiver<BTreeSet<String>>) {
+    loop {
+        let names = interfaces.borrow_and_update().clone();
+        sleep(SETTLE_DELAY).await;
+        if let Err(error) = classify(&engine, &driver, names).await {
+            tracing::debug!(error = %chain(&error), "cannot classify the host's bridges yet");
+            continue;
+        }
+        let changed = if driver.bridges().await.foreign.is_empty() {
+            interfaces.changed().await
+        } else {
+            timeout(RECHECK_INTERVAL, interfaces.changed())
+                .await
+                .unwrap_or(Ok(()))
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+async fn classify(
+    engine: &Engine,
+    driver: &Driver,
+    mut foreign: BTreeSet<String>,
+) -> Result<(), NetworkError> {
+    // `foreign` is empty if the host has no bridge, or if the first network update has not listed the
+    // interfaces yet.
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    let networks = engine.bridge_networks().await?;
+    let snapshot = driver.links().snapshot().await?;
+    // Record a bridge as foreign (not Docker's) only if it still exists. A bridge that has vanished during
+    // `SETTLE_DELAY` may have been Docker's, and Docker may create it again under the same name.
+    foreign.retain(|name| !networks.contains_key(name) && snapshot.bridges.contains(name));
+    let gwbridge = networks
+        .into_iter()
+        .find_map(|(interface, name)| (name == GWBRIDGE).then_some(interface));
+    Ok(driver.set_bridges(Bridges { gwbridge, foreign }).await?)
+}

@@ -1,0 +1,175 @@
+//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes
+//! the local network once the swarm network is gone and no container uses it. The options and the errors for
+//! clashes are in `agent/docker/src/engine/networks.rs`.
+//!
+//! Overlays use Skep's driver. *External* networks are those that another driver creates, such as macvlan.
+
+use std::sync::atomic::Ordering;
+
+use nix::net::if_::if_nametoindex;
+use skep_common::chain;
+use skep_docker::engine::networks::LocalNetworkError;
+use skep_docker::engine::{DRIVER, EngineError};
+use skep_model::{Assignments, NetworkAssignment, NetworkId};
+
+use crate::{Network, NetworkError};
+
+impl Network {
+    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
+    /// local network.
+    ///
+    /// # Errors
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See
+    /// [`NetworkError::is_transient`].
+    pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
+        let _guard = self.local_network_lock.lock().await;
+        if self.is_leaving.load(Ordering::Acquire) {
+            return Err(NetworkError::Stopped);
+        }
+        if network.is_node_local() {
+            self.remove_unused_external_networks().await?;
+            let engine_id = self.engine.ensure_node_local(network).await?;
+            self.driver
+                .register_external_network(&engine_id, &network.network_id)
+                .await?;
+            return Ok(engine_id);
+        }
+        let engine_id = self.find_or_create_local_network(network).await?;
+        // `docker_gwbridge` is created after the local network, so that Docker does not give the bridge that
+        // network's subnet. A failure is only logged: containers can run without the bridge, and the network
+        // reconciler reports that it is missing.
+        if !network.internal
+            && let Err(error) = self.ensure_gwbridge().await
+        {
+            tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
+        }
+        Ok(engine_id)
+    }
+
+    async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        if if_nametoindex(self.driver.bridges().await.gwbridge_name()).is_ok() {
+            return Ok(());
+        }
+        self.engine.ensure_gwbridge().await
+    }
+
+    async fn find_or_create_local_network(
+        &self,
+        network: &NetworkAssignment,
+    ) -> Result<String, NetworkError> {
+        let registered = self.driver.local_networks().borrow().clone();
+        let assignments = self.desired.borrow().assignments.clone();
+        let mut has_leftover = false;
+        for local in self.engine.local_networks().await? {
+            if local.network_id != network.network_id {
+                // A new swarm network can reuse the name and subnet of a removed one at once. So remove the
+                // local Docker networks of removed swarm networks, which could conflict with the new network.
+                let removed = !is_assigned(&assignments, &local.network_id);
+                has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
+                continue;
+            }
+            if !registered.contains_key(&local.engine_id) {
+                // The driver has lost this network's options, and Docker will not resend them. So the agent
+                // reads them from the Engine and gives them to the driver.
+                self.driver.register_network(&local.create_request).await?;
+            }
+            return Ok(local.engine_id);
+        }
+        match self.engine.create_local_network(network).await {
+            Err(
+                LocalNetworkError::NameConflict { driver, .. } | LocalNetworkError::Overlap { driver, .. },
+            ) if has_leftover && driver == DRIVER => {
+                let network = network.name.clone();
+                Err(LocalNetworkError::RemovalPending { network }.into())
+            }
+            created => Ok(created?),
+        }
+    }
+
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to
+    /// this node.
+    ///
+    /// # Errors
+    /// When the Engine does not respond.
+    pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
+        let assignments = self.desired.borrow().assignments.clone();
+        let networks = self.driver.local_networks().borrow().clone();
+        if networks
+            .values()
+            .all(|network_id| is_assigned(&assignments, network_id))
+        {
+            return Ok(());
+        }
+        let _guard = self.local_network_lock.lock().await;
+        for local in self.engine.local_networks().await? {
+            let is_unused = !is_assigned(&assignments, &local.network_id);
+            if is_unused && !self.engine.remove_network(&local.engine_id, &local.name).await? {
+                tracing::debug!(network = local.name, "an unassigned network still has containers");
+            }
+        }
+        Ok(self.remove_unused_external_networks().await?)
+    }
+
+    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned
+    /// to this node.
+    async fn remove_unused_external_networks(&self) -> Result<(), EngineError> {
+        let assignments = self.desired.borrow().assignments.clone();
+        for (engine_id, network_id) in self.driver.external_networks().await {
+            if !is_assigned(&assignments, &network_id)
+                && self.engine.remove_network(&engine_id, &network_id).await?
+            {
+                self.driver.unregister_network(&engine_id).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_assigned(assignments: &Assignments, network_id: &NetworkId) -> bool {
+    assignments.networks.contains_key(network_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::Network;
+    use skep_docker::engine::networks::{local_network_request, parse_local_network};
+    use skep_model::{IpamConfig, NetworkAssignment};
+
+    use crate::driver::core::records::DriverRecords;
+
+    /// The Engine lists a network with the options that it was created with.
+    #[test]
+    fn network_unknown_to_driver_is_registered_again() {
+        let mut app = NetworkAssignment {
+            name: "app".to_string(),
+            ipam: vec![IpamConfig::default()],
+            ..Default::default()
+        };
+        app.ipam[0].subnet = "10.0.1.0/24".to_string();
+        (app.network_id, app.vni, app.internal) = ("n1".into(), 4097, true);
+        app.ipam[0].gateway = "10.0.1.1/24".to_string();
+        let request = local_network_request(&app);
+        let listed = Network {
+            id: Some("e1".to_string()),
+            name: Some(request.name),
+            labels: request.labels,
+            ipam: request.ipam,
+            options: request.options,
+            internal: request.internal,
+            ..Default::default()
+        };
+        let mut records = DriverRecords::default();
+        records
+            .create_network(&parse_local_network(listed).unwrap().create_request)
+            .unwrap();
+        let known = &records.local_networks["e1"];
+        assert_eq!(
+            (known.network_id.as_str(), known.vni, known.internal),
+            ("n1", 4097, true)
+        );
+        assert_eq!(
+            (known.subnet.as_str(), known.gateway.to_string().as_str()),
+            ("10.0.1.0/24", "10.0.1.1")
+        );
+    }
+}

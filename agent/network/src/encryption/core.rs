@@ -1,0 +1,3 @@
+//! Decides the keys, peers and MTU of the WireGuard devices.
+
+pub mod tunnel;

@@ -1,0 +1,140 @@
+//! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's
+//! interfaces from other tables. `nft flush ruleset` and `firewall-cmd --reload` do that.
+//! `io/watcher.rs` reacts to such a loss.
+//!
+//! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a
+//! four-byte `nfgenmsg`.
+
+use crate::firewall::core::ruleset::TABLE;
+use crate::links::core::interfaces::NAME_PREFIX;
+
+/// The subsystem id NFNL_SUBSYS_NFTABLES, shifted into the upper byte of a message's type.
+const NFTABLES: u16 = 10 << 8;
+const NEW_TABLE: u16 = NFTABLES;
+const DELETED_TABLE: u16 = NFTABLES | 2;
+const DELETED_RULE: u16 = NFTABLES | 8;
+/// The message type that ends a transaction.
+const NEW_GENERATION: u16 = NFTABLES | 15;
+const HEADER_LEN: usize = 16;
+/// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first
+/// attribute's header.
+const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
+/// The name of firewalld's table. When this table is created, firewalld has just started and does not know
+/// Skep's interfaces yet.
+const FIREWALLD_TABLE: &str = "firewalld";
+
+/// Records whether the current nftables transaction has removed Skep's table or rules.
+#[derive(Debug, Default)]
+pub struct RuleLossDetector {
+    table_lost: bool,
+    rules_lost: bool,
+}
+
+impl RuleLossDetector {
+    /// Reads a datagram. Returns `true` if it ends a transaction that removed Skep's table or rules.
+    pub fn read(&mut self, mut datagram: &[u8]) -> bool {
+        let mut is_lost = false;
+        while let Some((message, rest)) = split(datagram) {
+            datagram = rest;
+            match u16::from_ne_bytes([message[4], message[5]]) {
+                DELETED_TABLE if is_for_table(message, TABLE) => self.table_lost = true,
+                NEW_TABLE if is_for_table(message, TABLE) => self.table_lost = false,
+                NEW_TABLE if is_for_table(message, FIREWALLD_TABLE) => self.rules_lost = true,
+                DELETED_RULE if mentions_skep_interface(message) => self.rules_lost = true,
+                NEW_GENERATION => {
+                    is_lost |= self.table_lost || self.rules_lost;
+                    *self = Self::default();
+                }
+                _ => {}
+            }
+        }
+        is_lost
+    }
+}
+
+/// Splits a datagram into its first message and the rest.
+fn split(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
+    let message = datagram.get(..length).filter(|_| length >= HEADER_LEN)?;
+    let next = length.next_multiple_of(4).min(datagram.len());
+    Some((message, &datagram[next..]))
+}
+
+fn table_name(message: &[u8]) -> &[u8] {
+    message.get(NAME_OFFSET..).unwrap_or_default()
+}
+
+fn is_for_table(message: &[u8], table: &str) -> bool {
+    let rest = table_name(message).strip_prefix(table.as_bytes());
+    rest.is_some_and(|rest| rest.first() == Some(&0))
+}
+
+/// Whether the message is about a rule for Skep's interfaces in another program's table. Skep's own tables
+/// are ignored, because Skep replaces all their rules at each change.
+fn mentions_skep_interface(message: &[u8]) -> bool {
+    let ours = NAME_PREFIX.as_bytes();
+    !table_name(message).starts_with(ours)
+        && table_name(message)
+            .windows(ours.len())
+            .any(|window| window == ours)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: u16, table: &str) -> Vec<u8> {
+        let mut body = vec![1, 0, 0, 0];
+        let length = 4 + table.len() as u16 + 1;
+        body.extend(length.to_ne_bytes());
+        body.extend(1_u16.to_ne_bytes());
+        body.extend(table.as_bytes());
+        body.push(0);
+        let length = (HEADER_LEN + body.len()) as u32;
+        let mut message = length.to_ne_bytes().to_vec();
+        message.extend(kind.to_ne_bytes());
+        message.extend([0; 10]);
+        message.extend(body);
+        message.resize(message.len().next_multiple_of(4), 0);
+        message
+    }
+
+    #[test]
+    fn recreated_table_is_not_a_loss() {
+        let end = message(NEW_GENERATION, "");
+        let gone = message(DELETED_TABLE, TABLE);
+        let back = message(NEW_TABLE, TABLE);
+        let other = message(NEW_TABLE, "skeptic");
+        let mut losses = RuleLossDetector::default();
+        assert!(!losses.read(&[&gone[..], &back, &end].concat()));
+        assert!(losses.read(&[&gone[..], &other, &end].concat()));
+        // A transaction may span several datagrams, and is reported only once.
+        assert!(!losses.read(&gone));
+        assert!(losses.read(&end));
+        assert!(!losses.read(&end));
+        assert!(!losses.read(&[&message(DELETED_TABLE, "filter")[..], &end].concat()));
+    }
+
+    #[test]
+    fn detects_deleted_skep_rule_in_foreign_table() {
+        let end = message(NEW_GENERATION, "");
+        let detects =
+            |kind, text: &str| RuleLossDetector::default().read(&[&message(kind, text)[..], &end].concat());
+        assert!(detects(DELETED_RULE, "filter\0FORWARD\0skep"));
+        assert!(!detects(DELETED_RULE, "filter\0FORWARD\0docker0"));
+        assert!(!detects(DELETED_RULE, "skep_dns\0first\0skep"));
+        assert!(detects(NEW_TABLE, "firewalld"));
+        assert!(!detects(NEW_TABLE, "firewalld_policy_drop"));
+    }
+
+    #[test]
+    fn truncated_message_is_ignored() {
+        let complete = message(DELETED_TABLE, TABLE);
+        for length in 0..complete.len() - 4 {
+            let mut losses = RuleLossDetector::default();
+            assert!(!losses.read(&complete[..length]), "{length}");
+            assert!(!losses.read(&message(NEW_GENERATION, "")), "{length}");
+        }
+        assert!(!RuleLossDetector::default().read(&[0; 64]));
+    }
+}

@@ -1,0 +1,495 @@
+//! The node's nftables table `skep`. It controls traffic to and from containers, `docker run -p` on overlays,
+//! and masquerading. `io/nft.rs` runs `nft`.
+//!
+//! The table is always replaced entirely.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use skep_ebpf_loader::{
+    CONFINED_MARK, GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables,
+    placeholders, published,
+};
+
+use crate::bridges::core::gwbridge::first_alias;
+use crate::core::constants::{MESH_ADDRESS, RESOLVER};
+use crate::core::nft_syntax::{nft_set, port_set};
+use crate::core::ports::{Port, protocol_name, ranges};
+use crate::driver::core::records::ConnectedEndpoint;
+use crate::host_ports::core::bindings::PortRecord;
+use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
+
+/// The name of Skep's nftables table, which is in the family `inet`.
+pub const TABLE: &str = "skep";
+/// Matches packets to any address of this host.
+const TO_HOST: &str = "fib daddr type local";
+
+#[derive(Debug, Clone)]
+pub struct FirewallInputs<'a> {
+    /// The published ports on which this node accepts connections.
+    pub ports: &'a BTreeSet<Port>,
+    /// Published ports that are served on only one floating IP.
+    pub dedicated: Vec<DedicatedPort>,
+    /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
+    pub locals: Vec<&'a ConnectedEndpoint>,
+    pub gwbridge: Option<&'a GwbridgeEntry>,
+    /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
+    pub open_bridges: BTreeSet<u32>,
+    /// The source address of the node's own connections to published ports.
+    pub node_address: Ipv4Addr,
+    pub node_index: u32,
+    /// UDP port of the VXLAN device.
+    pub data_path_port: u16,
+    /// The node's advertised address, if the node is behind one-to-one NAT.
+    pub public_address: Option<IpAddr>,
+    /// The text of additional chains, which come from `access/core/allow_lists.rs` and `mesh/core/source_port_remap.rs`.
+    pub extra_chains: String,
+}
+
+/// A port that is published on only one floating IP. When the node itself connects to this port, the
+/// connection is redirected to the address `placeholder`, which leads into the routing mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DedicatedPort {
+    pub address: Ipv4Addr,
+    pub placeholder: Ipv4Addr,
+    pub port: Port,
+}
+
+/// Lists the ports that are published on only one floating IP.
+pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
+    let placeholders = placeholders(&tables.ingress);
+    let ports = tables.published.iter().filter_map(|entry| {
+        if entry.flags & published::HOST != 0 {
+            return None;
+        }
+        let address = entry.floating_ip?;
+        let placeholder = *placeholders.get(&address)?;
+        let IpAddr::V4(address) = address else { return None };
+        let port = Port {
+            protocol: entry.protocol,
+            number: entry.published_port,
+        };
+        Some(DedicatedPort {
+            address,
+            placeholder,
+            port,
+        })
+    });
+    let mut found: Vec<DedicatedPort> = ports.collect();
+    found.sort_unstable();
+    found
+}
+
+/// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
+///
+/// - Containers reach the outside with the node's address as their source. Both directions pass through the
+///   kernel's stack.
+/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges
+///   have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients
+///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
+///   own processes connects, an eBPF socket program redirects it to the mesh address. For these processes,
+///   the rules only replace a loopback source address.
+/// - The host and its overlay containers reach a `docker run -p` port at the container's alias
+///   (`bridges/core/gwbridge.rs`), because the data plane uses the alias as the source of all replies to the host. These
+///   connections get the address of `docker_gwbridge` as their source. Outside clients keep their address.
+/// - Packets to a container's default gateway are translated to the address of `docker_gwbridge`.
+/// - Containers reach Docker's bridge networks only through published ports.
+/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries
+///   of all containers.
+/// - No container reaches the node's loopback, and no other host reaches a port that is published there.
+/// - Connections into an overlay can be opened from outside only through a published port.
+/// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
+/// - A confined container reaches published ports as an outside client (see [`confined_chains`]).
+/// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
+/// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
+/// - No container reaches another node's VXLAN device. The container's packets would have this node's address
+///   as their source, and nodes recognise each other by that address alone.
+pub fn script(inputs: &FirewallInputs<'_>) -> String {
+    let to_mesh =
+        dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST) + &mesh_rules(inputs, &is_confined());
+    let placeholders = placeholder_range();
+    let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
+    let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
+    let gwbridge = inputs
+        .gwbridge
+        .map(|bridge| gwbridge_chains(inputs, bridge))
+        .unwrap_or_default();
+    // nft has no empty sets, and no interface has the index 0.
+    let open = nft_set([0].iter().chain(&inputs.open_bridges));
+    let bridge_clients = inputs
+        .gwbridge
+        .map(|bridge| bridge_client_rule(bridge, &open))
+        .unwrap_or_default();
+    let node = inputs.node_address;
+    let group = ENDPOINT_GROUP;
+    let data_path_port = inputs.data_path_port;
+    let extra_chains = &inputs.extra_chains;
+    let hairpin = hairpin_chains(inputs, &open);
+    let confined = confined_chains(inputs);
+    format!(
+        "table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+\tchain skep_first {{
+\t\ttype filter hook prerouting priority raw; policy accept;
+\t\tudp dport {data_path_port} meta iifkind \"bridge\" fib saddr . iif oif missing counter drop
+\t\tip daddr {node} udp dport {data_path_port} notrack accept
+\t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
+\t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
+\t}}
+\tchain skep_reply_only {{
+\t\t# Runs after conntrack.
+\t\ttype filter hook prerouting priority mangle - 1; policy accept;
+\t\tmeta mark {REPLY_ONLY_MARK:#x} ct direction reply meta mark set 0
+\t\tmeta mark {REPLY_ONLY_MARK:#x} counter drop
+\t}}
+\tchain skep_tunnel {{
+\t\ttype filter hook output priority raw; policy accept;
+\t\tudp dport {data_path_port} notrack
+\t}}
+{extra_chains}{hairpin}{confined}\tchain skep_local_clients {{
+{to_aliases}\t}}
+{gwbridge}\tchain skep_prerouting {{
+\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
+{to_mesh}\t\tiifgroup {group} goto skep_local_clients
+{to_containers}\t}}
+\tchain skep_output {{
+\t\ttype nat hook output priority -100; policy accept;
+\t\tip daddr != {RESOLVER} goto skep_local_clients
+\t}}
+\tchain skep_inbound {{
+\t\t# Runs before Docker masquerades the subnets of its bridges.
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {node}
+\t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
+\t\tiifgroup {group} oifgroup {group} snat ip to {node}
+{bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
+\t}}
+\tchain skep_postrouting {{
+\t\ttype nat hook postrouting priority srcnat; policy accept;
+\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" masquerade
+\t}}
+\tchain skep_to_bridge {{
+\t\tct status dnat accept
+\t\tcounter drop
+\t}}
+\tchain skep_forward {{
+\t\ttype filter hook forward priority filter; policy accept;
+\t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
+\t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
+\t\tiifgroup {group} meta oifkind \"bridge\" oif != {open} goto skep_to_bridge
+\t}}
+\tchain skep_disguised {{
+\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
+\t\tudp dport {data_path_port} ct status snat counter drop
+\t}}
+\tchain skep_own {{
+\t\ttype filter hook output priority filter; policy accept;
+\t\toifgroup {group} ct state new ct status & dnat == 0 counter reject with icmpx type admin-prohibited
+\t}}
+}}
+"
+    )
+}
+
+/// Matches the packets of a confined container to a node or a floating IP. A container is *confined* if it is
+/// on an isolated network or has egress rules.
+fn is_confined() -> String {
+    format!("meta mark {CONFINED_MARK:#x}")
+}
+
+/// Returns the chains for connections from confined containers (see [`is_confined`]) to published ports. Such
+/// a connection must not get the node's address as its source, because allow lists always admit nodes.
+/// Whichever node the container dials, the connection enters the mesh on this node, and is SNATed to
+/// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
+fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
+    let is_confined = is_confined();
+    let source = confined_source(inputs.node_index);
+    let placeholders = placeholder_range();
+    let refusals: String = port_matches(inputs)
+        .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
+        .collect();
+    format!(
+        "\tchain skep_confined_source {{
+\t\ttype nat hook postrouting priority srcnat - 3; policy accept;
+\t\t{is_confined} oifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {source}
+\t}}
+\tchain skep_confined_ipv6 {{
+\t\ttype filter hook forward priority filter - 1; policy accept;
+{refusals}\t}}
+"
+    )
+}
+
+/// The source address with which a node's confined containers (see [`is_confined`]) reach published ports.
+/// The address is in 198.18.0.0/15 (RFC 2544). That range is reserved but not private, so an allow list of
+/// private ranges does not admit it. Each node has its own address, because the mesh distinguishes flows by
+/// their source.
+fn confined_source(node_index: u32) -> Ipv4Addr {
+    const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+    const COUNT: u32 = 1 << 17;
+    Ipv4Addr::from_bits(FIRST.to_bits() + node_index % COUNT)
+}
+
+fn placeholder_range() -> String {
+    format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS))
+}
+
+/// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
+/// Without it, Engine 28 would drop the replies: it drops all packets that are addressed to a bridge
+/// container and arrive on another interface.
+///
+/// The new source is the network address of `docker_gwbridge`, which no container has. An address of the host
+/// would not work. Replies would then arrive on `docker_gwbridge`, and older Engines forward nothing between
+/// two bridges.
+fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
+    let source = gwbridge.address.network();
+    format!(
+        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {open_bridges} snat ip to {source}\n"
+    )
+}
+
+/// Returns the hairpin NAT chains, which let a host behind NAT and its containers reach the host's public
+/// address. Many routers do not send such packets back to the host. The rules must not match packets from
+/// outside: those would bypass the allow lists, which cover only the addresses on the host's interfaces.
+fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
+    let Some(public) = inputs.public_address else {
+        return String::new();
+    };
+    let node = inputs.node_address;
+    let to_mesh = mesh_rules(inputs, "");
+    let to_aliases = port_rules(inputs, "", |local| alias_of(inputs, local));
+    let to_containers = port_rules(inputs, "", |local| local.address);
+    let from_aliases = inputs.gwbridge.map_or_else(String::new, |bridge| {
+        format!("\t\tip daddr {public} iif {} goto skep_hairpin\n", bridge.ifindex)
+    });
+    format!(
+        "\tchain skep_hairpin {{
+{to_mesh}{to_aliases}\t\tmeta nfproto ipv4 dnat ip to {node}
+\t}}
+\tchain skep_hairpin_bridges {{
+{to_containers}\t\tgoto skep_hairpin
+\t}}
+\tchain skep_hairpin_in {{
+\t\ttype nat hook prerouting priority dstnat - 3; policy accept;
+{from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
+\t\tip daddr {public} meta iifkind \"bridge\" iif != {open_bridges} goto skep_hairpin_bridges
+\t}}
+\tchain skep_hairpin_out {{
+\t\ttype nat hook output priority -103; policy accept;
+\t\tip daddr {public} goto skep_hairpin
+\t}}
+"
+    )
+}
+
+/// Returns the rules for ports on floating IPs that are dedicated to one service. No other published port is
+/// served on these addresses, on any node.
+fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
+    let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
+    for entry in &inputs.dedicated {
+        let key = (entry.address, entry.placeholder, entry.port.protocol);
+        numbers.entry(key).or_default().push(entry.port.number);
+    }
+    let mut rules = String::new();
+    for ((address, placeholder, protocol), numbers) in numbers {
+        let name = protocol_name(protocol);
+        let list = nft_set(ranges(numbers));
+        rules.push_str(&format!(
+            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {list} dnat ip to {placeholder}\n"
+        ));
+    }
+    let addresses: BTreeSet<Ipv4Addr> = inputs.dedicated.iter().map(|entry| entry.address).collect();
+    for address in addresses {
+        rules.push_str(&format!("\t\tmeta nfproto ipv4 ip daddr {address} accept\n"));
+    }
+    rules
+}
+
+/// Rules for the swarm's published ports on the addresses that `destination` matches.
+fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
+    let mesh = MESH_ADDRESS;
+    port_matches(inputs)
+        .map(|ports| {
+            format!("\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {ports} dnat ip to {mesh}\n")
+        })
+        .collect()
+}
+
+/// Returns the expressions that match the swarm's published ports, one for each protocol in use.
+fn port_matches(inputs: &FirewallInputs<'_>) -> impl Iterator<Item = String> {
+    [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(|protocol| {
+        let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
+        let numbers = port_set(ports.map(|port| port.number))?;
+        Some(format!("{} dport {numbers}", protocol_name(protocol)))
+    })
+}
+
+/// Returns the chains for traffic between the host and its containers' alias addresses on `docker_gwbridge`.
+/// A packet from an alias is always addressed to the host or to the container's gateway, because the data
+/// plane translates only those packets.
+fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
+    let index = bridge.ifindex;
+    let address = bridge.address.addr();
+    let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
+    let node = inputs.node_address;
+    // A reply to a client on the loopback is addressed to 127.0.0.0/8, so the kernel would not route it. The
+    // rules therefore change its destination to the bridge's address, and change it back after routing. The
+    // alternative, `route_localnet`, would expose the loopback to the bridge even after Skep is removed.
+    let loopback_reply =
+        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
+    let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
+    format!(
+        "\tchain skep_gateway {{
+{ports}\t\tmeta nfproto ipv4 dnat ip to {address}
+\t}}
+\tchain skep_from_aliases {{
+\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
+\t\tiif {index} ip saddr {aliases} fib daddr type != local goto skep_gateway
+\t\tiif {index} ip saddr {aliases} goto skep_local_clients
+\t}}
+\tchain skep_to_aliases {{
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {aliases} ip saddr != {node} snat ip to {address}
+\t}}
+\tchain skep_loopback_routed {{
+\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
+\t\t{loopback_reply} ip daddr set {address}
+\t}}
+\tchain skep_loopback_restored {{
+\t\ttype filter hook input priority 110; policy accept;
+\t\t{loopback_reply} ip daddr set ct original ip saddr
+\t}}
+"
+    )
+}
+
+/// The endpoint's alias address on `docker_gwbridge`, or its own address if it has no alias.
+fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
+    let alias = inputs
+        .gwbridge
+        .and_then(|bridge| bridge.aliases.get(&local.address));
+    alias.copied().unwrap_or(local.address)
+}
+
+/// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the
+/// nft expression that matches the destination for ports bound to 0.0.0.0.
+fn port_rules(
+    inputs: &FirewallInputs<'_>,
+    wildcard: &str,
+    target: impl Fn(&ConnectedEndpoint) -> Ipv4Addr,
+) -> String {
+    let mut rules = String::new();
+    for local in &inputs.locals {
+        for record in local.ports.iter().filter(|record| record.host_ip.is_ipv4()) {
+            rules.push_str(&port_rule(record, wildcard, target(local)));
+        }
+    }
+    rules
+}
+
+fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
+    let PortRecord {
+        host_ip,
+        host_port,
+        container_port,
+        ..
+    } = record;
+    let destination = if host_ip.is_unspecified() {
+        wildcard.to_string()
+    } else {
+        format!("ip daddr {host_ip}")
+    };
+    let protocol = protocol_name(record.port().protocol);
+    format!(
+        "\t\tmeta nfproto ipv4 {destination} {protocol} dport {host_port} dnat ip to {target}:{container_port}\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_become_rules_for_bridged_containers() {
+        let port = |protocol, number| Port { protocol, number };
+        let ports = BTreeSet::from([
+            port(Protocol::Tcp, 8080),
+            port(Protocol::Tcp, 80),
+            port(Protocol::Udp, 53),
+        ]);
+        let inputs = FirewallInputs {
+            ports: &ports,
+            dedicated: Vec::new(),
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
+            data_path_port: 4789,
+            public_address: None,
+            extra_chains: String::new(),
+        };
+        let script = script(&inputs);
+        for destination in [TO_HOST, &is_confined()] {
+            for ports in ["tcp dport { 80, 8080 }", "udp dport { 53 }"] {
+                let rule = format!("{destination} {ports} dnat ip to 169.254.1.1");
+                assert_eq!(script.matches(&rule).count(), 1, "{rule}");
+            }
+        }
+        assert!(script.contains("snat ip to 192.0.2.1"));
+        assert!(script.contains("snat ip to 198.18.0.1"));
+    }
+
+    #[test]
+    fn dedicated_address_serves_only_its_ports() {
+        let address = Ipv4Addr::new(192, 0, 2, 50);
+        let placeholder = Ipv4Addr::new(169, 254, 2, 7);
+        let inputs = FirewallInputs {
+            ports: &BTreeSet::from([Port {
+                protocol: Protocol::Tcp,
+                number: 80,
+            }]),
+            dedicated: vec![DedicatedPort {
+                address,
+                placeholder,
+                port: Port {
+                    protocol: Protocol::Tcp,
+                    number: 443,
+                },
+            }],
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
+            data_path_port: 4789,
+            public_address: None,
+            extra_chains: String::new(),
+        };
+        let script = script(&inputs);
+        let at = |rule: &str| script.find(rule).unwrap_or_else(|| panic!("{rule} in {script}"));
+        let own = at("ip daddr 192.0.2.50 tcp dport { 443 } dnat ip to 169.254.2.7");
+        let nothing_else = at("ip daddr 192.0.2.50 accept");
+        let shared = at("tcp dport { 80 } dnat ip to 169.254.1.1");
+        assert!(own < nothing_else && nothing_else < shared, "{script}");
+    }
+
+    #[test]
+    fn nothing_published_leaves_no_rule() {
+        let inputs = FirewallInputs {
+            ports: &BTreeSet::new(),
+            dedicated: Vec::new(),
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
+            data_path_port: 4789,
+            public_address: None,
+            extra_chains: String::new(),
+        };
+        assert!(!script(&inputs).contains("dnat ip"));
+    }
+}

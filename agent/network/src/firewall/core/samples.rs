@@ -1,0 +1,239 @@
+//! Sample firewall scripts, one for each table, with every kind of rule that Skep writes. `skep doctor` and
+//! `docker swarm init` check these scripts with `nft`, because one version of `nft` may refuse what another
+//! accepts. The samples name the loopback as their interface, because every host has it.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+use ipnet::Ipv4Net;
+use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
+use skep_host::core::address::Interface;
+use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment};
+
+use crate::access::core::allow_lists;
+use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
+use crate::core::ports::Port;
+use crate::dns::core::{rate_limit, redirect};
+use crate::driver::core::records::ConnectedEndpoint;
+use crate::firewall::core::notrack;
+use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
+use crate::host_ports::core::bindings::PortRecord;
+use crate::links::core::interfaces::LOOPBACK_INDEX;
+use crate::mesh::core::source_port_remap;
+use crate::port_forwarding::core::host::HostTable;
+use crate::port_forwarding::core::rules;
+use crate::port_forwarding::core::table::{ForwardedPort, ForwardingTable, Transport};
+
+/// Addresses that are reserved for documentation (RFC 5737).
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const INGRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
+/// The target address of NAT rules in the samples.
+const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
+
+/// Returns the sample scripts for `nft -f`.
+pub fn scripts() -> [String; 6] {
+    let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
+    [
+        host_script(),
+        rate_limit::script(&BTreeSet::from(outside)),
+        redirect::dns_redirect_script(),
+        notrack::NOTRACK_SCRIPT.to_string(),
+        port_forwarding_script(),
+        deny_script(),
+    ]
+}
+
+fn deny_script() -> String {
+    let rules = deny_list::sample_rules(&["203.0.113.0/24", "2001:db8::1"]);
+    let table = DenyTable::new(&rules, &allow_list_tables());
+    InstalledTable::create(deny_list::TABLES[0], &table).1.concat()
+}
+
+fn port_forwarding_script() -> String {
+    let host = forwarding_table();
+    let forwards = host
+        .forwarded_ports()
+        .map(|port| (port, Vec::from_iter(port.to.iter().copied())));
+    let forwards: Vec<rules::PortForward<'_>> = forwards.collect();
+    let interfaces = [Interface {
+        name: "docker0".to_string(),
+        addresses: vec![NODE.into()],
+    }];
+    // Build the script a second time without interfaces. This covers a host behind NAT, where no interface
+    // has the node's address.
+    rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
+}
+
+/// Returns a sample port forwarding table with two ports, which are forwarded to two other hosts. The TCP
+/// port has an allow list. The UDP port must preserve the client's address.
+pub fn forwarding_table() -> HostTable {
+    let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
+    let limited = ForwardedPort {
+        protocol: Transport::Tcp,
+        number: 80,
+        from: BTreeSet::from([NODE]),
+        to: others.clone(),
+        allowed: "198.51.100.0/24".parse().into_iter().collect(),
+        needs_address: false,
+    };
+    let with_address = ForwardedPort {
+        protocol: Transport::Udp,
+        number: 53,
+        allowed: Vec::new(),
+        needs_address: true,
+        ..limited.clone()
+    };
+    let table = ForwardingTable {
+        hosts: others.into_iter().chain([NODE]).collect(),
+        ports: vec![limited, with_address],
+        ..ForwardingTable::default()
+    };
+    HostTable { own: NODE, table }
+}
+
+fn host_script() -> String {
+    let port = |protocol, number| Port { protocol, number };
+    let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 53)];
+    let dedicated = DedicatedPort {
+        address: INGRESS,
+        placeholder: PLACEHOLDER,
+        port: ports[0],
+    };
+    let container = container();
+    let gwbridge = GwbridgeEntry {
+        ifindex: LOOPBACK_INDEX,
+        mac: [0; 6],
+        address: Ipv4Net::new_assert(NODE, 24),
+        aliases: [(container.address, PLACEHOLDER)].into(),
+    };
+    script(&FirewallInputs {
+        ports: &BTreeSet::from(ports),
+        dedicated: vec![dedicated],
+        locals: vec![&container],
+        gwbridge: Some(&gwbridge),
+        open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
+        node_address: NODE,
+        node_index: 1,
+        data_path_port: 4789,
+        public_address: Some(INGRESS.into()),
+        extra_chains: allow_lists::chain(&allow_list_tables())
+            + &source_port_remap::chains(&allow_list_tables()),
+    })
+}
+
+/// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a
+/// single address.
+fn container() -> ConnectedEndpoint {
+    let port = |protocol: Protocol, host_ip| PortRecord {
+        protocol: protocol.number(),
+        host_ip,
+        host_port: 8080,
+        container_port: 80,
+    };
+    ConnectedEndpoint {
+        network_id: NetworkId::new(),
+        vni: 0,
+        address: Ipv4Addr::new(198, 51, 100, 2),
+        address_v6: None,
+        ifindex: 0,
+        container: 0,
+        namespace: PathBuf::new(),
+        internal: false,
+        alias_index: Some(0),
+        ports: vec![
+            port(Protocol::Tcp, Ipv4Addr::UNSPECIFIED.into()),
+            port(Protocol::Udp, NODE.into()),
+        ],
+    }
+}
+
+/// Returns sample tables whose ports are restricted with `skep.ingress.allow`.
+fn allow_list_tables() -> Tables {
+    let port = PortConfig {
+        published_port: 8090,
+        publish_mode: PublishMode::Host as i32,
+        ..PortConfig::default()
+    };
+    let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
+    // An allow list with this many networks is written as an nft set, not as one rule per network.
+    let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
+    let task = TaskAssignment {
+        ports: vec![port],
+        allowed: many
+            .chain([networks[1]])
+            .flat_map(|address| address.to_string().parse())
+            .collect(),
+        ..TaskAssignment::default()
+    };
+    let ingress = vec![IngressEntry {
+        address: INGRESS.into(),
+        ifindex: LOOPBACK_INDEX,
+        dedicated: true,
+    }];
+    let published = allow_lists::host_entries(&Assignments::single(task), &ingress);
+    Tables {
+        published_v6: published.iter().take(1).cloned().collect(),
+        published,
+        nodes: vec![NodeEntry {
+            index: 1,
+            underlay: NODE.into(),
+            mtu: 0,
+            encrypted_mtu: 0,
+            tunnel: Vec::new(),
+        }],
+        uplinks: vec![UplinkEntry {
+            ifindex: LOOPBACK_INDEX,
+            addresses: networks.to_vec(),
+            ..UplinkEntry::default()
+        }],
+        ingress,
+        ..Tables::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// nft refuses keywords as names, and new versions add keywords. For example, `tunnel` became a keyword
+    /// in 1.1.7.
+    #[test]
+    fn names_cannot_collide_with_nft_keywords() {
+        let scripts = scripts().concat();
+        let words: Vec<&str> = scripts.split_whitespace().collect();
+        // A declaration begins its line. Within a rule, `set` and `map` are followed by values.
+        let named = scripts
+            .lines()
+            .filter_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+                ["table", _, name, ..] | ["chain" | "set" | "map", name, ..] => Some(name),
+                _ => None,
+            });
+        let sets = words.iter().filter_map(|word| word.strip_prefix('@'));
+        let names: BTreeSet<&str> = named.chain(sets).collect();
+        assert!(names.len() > 15, "{names:?}");
+        let others: Vec<_> = names.iter().filter(|name| !name.starts_with("skep")).collect();
+        assert!(others.is_empty(), "{others:?}");
+    }
+
+    #[test]
+    fn samples_cover_every_rule_kind() {
+        let scripts = scripts().concat();
+        for rule in [
+            "ip daddr 192.0.2.50 tcp dport { 80 } dnat ip to",
+            "tcp dport { 80 } dnat ip to",
+            "fib daddr type local tcp dport 8080 dnat ip to",
+            "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
+            "ip6 saddr 2001:db8::2/128 accept",
+            "ip saddr { 198.51.100.0/32,",
+            "meta nfproto ipv6 fib daddr type {",
+            "ip saddr { 192.0.2.1 } accept",
+            "tcp masquerade to :",
+            "dnat to jhash ip saddr",
+            "ct original zone set",
+            "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
+        ] {
+            assert!(scripts.contains(rule), "{rule} in {scripts}");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD.
+//! `core/iptables_rules.rs` defines the rules and chooses the chain. `watcher.rs` decides how often
+//! the rules are checked.
+//!
+//! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base
+//! chain of a hook (nft(8)).
+
+use std::io;
+use std::process::Output;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::core::tool_output::first_error;
+use crate::firewall::core::iptables_rules::{
+    Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
+};
+use crate::io::sysctl;
+use crate::io::tool_error::ToolError;
+
+const IPV4: &str = "iptables";
+const IPV6: &str = "ip6tables";
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they
+/// are not needed there. If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
+/// Returns whether DOCKER-USER is in use. In that case, dockerd manages forwarding and sets a policy that
+/// blocks unwanted traffic.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn ensure() -> Result<bool, ToolError> {
+    let has_docker_chain = ensure_forward(IPV4).await?;
+    for chain in [Chain::Input, Chain::Output] {
+        let listed = list(IPV4, chain).await?;
+        if listed.is_some_and(|rules| may_block(chain, &rules) && count_own_rules(&rules) == 0) {
+            add_to(IPV4, chain).await?;
+        }
+    }
+    if sysctl::is_forwarding_ipv6() {
+        ensure_forward(IPV6).await?;
+    }
+    Ok(has_docker_chain)
+}
+
+/// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on
+/// forwarding, so that the host does not become an open router. Docker 28 does the same.
+///
+/// With br_netfilter, the policy also applies to bridged frames, such as those of virtual machines. A rule
+/// keeps accepting them.
+///
+/// # Errors
+/// When ip6tables is missing or refuses.
+pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
+    let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
+    // Add the rule for bridged frames only if br_netfilter is already loaded. Adding the rule would load that
+    // module, which also starts filtering bridged IPv4.
+    if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
+        let rule = bridged_rule();
+        if !has_rule(IPV6, Chain::Forward, &rule).await? {
+            let operation = "add the rule that accepts bridged frames";
+            run_checked(IPV6, operation, &["-A", "FORWARD"], &rule).await?;
+        }
+    }
+    let operation = "set the FORWARD policy";
+    run_checked(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?;
+    ensure_forward(IPV6).await.map(drop)
+}
+
+async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
+    let Some(forward) = list(tool, Chain::Forward).await? else {
+        return Ok(false);
+    };
+    let chain = chain_for_rules(&forward);
+    if chain != Some(Chain::Forward) && count_own_rules(&forward) > 0 {
+        remove_from(tool, Chain::Forward).await?;
+    }
+    match chain {
+        Some(Chain::Forward) if count_own_rules(&forward) < Chain::Forward.rules().len() => {
+            add_to(tool, Chain::Forward).await?
+        }
+        Some(Chain::DockerUser) => {
+            let rules = list(tool, Chain::DockerUser).await?.unwrap_or_default();
+            if count_own_rules(&rules) < Chain::DockerUser.rules().len() {
+                add_to(tool, Chain::DockerUser).await?;
+            }
+        }
+        _ => {}
+    }
+    Ok(chain == Some(Chain::DockerUser))
+}
+
+/// Removes Skep's rules from all chains.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn remove() -> Result<(), ToolError> {
+    for tool in [IPV4, IPV6] {
+        for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
+            let listed = list(tool, chain).await?;
+            if listed.is_some_and(|rules| count_own_rules(&rules) > 0) {
+                remove_from(tool, chain).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain
+/// may block packets.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn add_forwarded_rule() -> Result<(), ToolError> {
+    let forward = list(IPV4, Chain::Forward).await?;
+    let Some(chain) = forward.as_deref().and_then(chain_for_rules) else {
+        return Ok(());
+    };
+    let listed = list(IPV4, chain).await?;
+    if listed.is_none_or(|rules| is_forwarded_rule_first(&rules)) {
+        return Ok(());
+    }
+    remove_forwarded_rule().await?;
+    let operation = "add the rule that accepts forwarded connections";
+    run_checked(IPV4, operation, &["-I", chain.name()], &forwarded_rule()).await
+}
+
+/// Removes the rule that accepts forwarded connections.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
+    let rule = forwarded_rule();
+    let operation = "remove the rule that accepts forwarded connections";
+    for chain in [Chain::DockerUser, Chain::Forward] {
+        while list(IPV4, chain).await?.is_some() && has_rule(IPV4, chain, &rule).await? {
+            run_checked(IPV4, operation, &["-D", chain.name()], &rule).await?;
+        }
+    }
+    Ok(())
+}
+
+fn count_own_rules(rules: &str) -> usize {
+    rules.lines().filter(|line| is_own_rule(line)).count()
+}
+
+/// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with
+/// Docker's nftables backend).
+async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+    match run(tool, "list a chain", &["-S", chain.name()], &[]).await {
+        Ok(output) if output.status.success() => {
+            Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+        }
+        Ok(_) => Ok(None),
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
+    for rule in chain.rules() {
+        if !has_rule(tool, chain, &rule).await? {
+            let operation = "add a rule that lets containers' packets pass";
+            run_checked(tool, operation, &["-I", chain.name()], &rule).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
+    for rule in chain.rules() {
+        if has_rule(tool, chain, &rule).await? {
+            let operation = "remove a rule that lets containers' packets pass";
+            run_checked(tool, operation, &["-D", chain.name()], &rule).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn has_rule(tool: &'static str, chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
+    let output = run(tool, "check a rule", &["-C", chain.name()], rule).await?;
+    Ok(output.status.success())
+}
+
+/// Like [`run`], but an unsuccessful exit status is an error.
+async fn run_checked(
+    tool: &'static str,
+    operation: &'static str,
+    head: &[&str],
+    rule: &[String],
+) -> Result<(), ToolError> {
+    let output = run(tool, operation, head, rule).await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = first_error(&String::from_utf8_lossy(&output.stderr));
+    Err(ToolError::Refused(tool, operation, message))
+}
+
+async fn run(
+    tool: &'static str,
+    operation: &'static str,
+    head: &[&str],
+    rule: &[String],
+) -> Result<Output, ToolError> {
+    let mut command = Command::new(tool);
+    command.arg("--wait").args(head).args(rule).kill_on_drop(true);
+    let output = timeout(COMMAND_TIMEOUT, command.output())
+        .await
+        .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
+    output.map_err(|source| ToolError::Run(tool, operation, source))
+}

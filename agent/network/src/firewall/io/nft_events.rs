@@ -1,0 +1,52 @@
+//! Listens for nftables events to notice when Skep's rules are removed, for example by `nft flush ruleset` or
+//! a firewall restart. `watcher.rs` reacts to such a loss.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
+};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::firewall::core::nft_events::RuleLossDetector;
+use crate::io::async_fd::register_readable;
+
+/// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
+const GROUP: u32 = 1 << 6;
+/// Size of the receive buffer. The kernel's datagrams are smaller (NLMSG_GOODSIZE).
+const RECV_BUFFER_SIZE: usize = 64 << 10;
+
+pub struct NftEvents(AsyncFd<OwnedFd>);
+
+impl NftEvents {
+    /// # Errors
+    /// When the kernel has no nftables, or the process lacks CAP_NET_ADMIN.
+    pub fn open() -> io::Result<Self> {
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let netfilter = SockProtocol::NetlinkNetFilter;
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, netfilter)?;
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUP))?;
+        Ok(Self(register_readable(socket)?))
+    }
+
+    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one
+    /// of them may have reported a removal.
+    ///
+    /// # Errors
+    /// When the socket fails.
+    pub async fn wait_for_rule_loss(&self) -> io::Result<()> {
+        let mut detector = RuleLossDetector::default();
+        let mut datagram = vec![0; RECV_BUFFER_SIZE];
+        loop {
+            let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?);
+            match self.0.async_io(Interest::READABLE, receive).await {
+                Ok(length) if !detector.read(&datagram[..length]) => {}
+                Err(error) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
+                _ => return Ok(()),
+            }
+        }
+    }
+}

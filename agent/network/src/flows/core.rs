@@ -1,0 +1,4 @@
+//! Adds names to the reported connections, and decides when to warn about a full table.
+
+pub(crate) mod summary;
+pub(crate) mod table_warning;

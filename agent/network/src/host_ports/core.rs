@@ -1,0 +1,3 @@
+//! Chooses host ports, and finds conflicts.
+
+pub mod bindings;

@@ -1,0 +1,4 @@
+//! Binds the host ports, and proxies their IPv6 clients.
+
+pub(crate) mod ipv6_proxy;
+pub(crate) mod reservation;

@@ -1,0 +1,4 @@
+//! Describes the interfaces, computes the MTU, and finds the uplinks.
+
+pub mod interfaces;
+pub(crate) mod uplinks;

@@ -1,0 +1,5 @@
+//! Reads, creates and repairs interfaces, addresses and routes through rtnetlink.
+
+pub(crate) mod endpoints;
+pub mod netlink;
+pub(crate) mod parse;

@@ -1,0 +1,4 @@
+//! Builds the data plane entries and the firewall rules of published ports.
+
+pub(crate) mod ipv6;
+pub(crate) mod source_port_remap;

@@ -1,0 +1,140 @@
+//! Firewall rules that keep outgoing connections from using a published port as their source port. The
+//! uplinks' eBPF program cannot query the kernel's connection tracking, so it would deliver the replies to
+//! the service that publishes the port.
+//!
+//! Reserving the port with a socket (`io/port_reservation.rs`) is not enough, because masquerading keeps a
+//! container's source port even if that port is reserved. So these rules run before Docker's rules, and give
+//! such a connection another port.
+
+use std::collections::BTreeSet;
+
+use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
+
+use crate::core::nft_syntax::{nft_set, port_set};
+use crate::core::ports::protocol_name;
+use crate::links::core::interfaces::ENDPOINT_GROUP;
+
+/// The lowest port that a process can bind without privileges.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+/// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is
+/// published.
+///
+/// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other
+/// interfaces, such as a VPN, may or may not be masqueraded, so the rules detect it at run time. If a
+/// masqueraded packet would leave with a published source port, the rules drop it and remember the interface
+/// that it came from. The sender's next packet then gets another port.
+pub fn chains(tables: &Tables) -> String {
+    let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
+    let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
+    let uplinks: BTreeSet<u32> = uplinks.chain(ingress).filter(|ifindex| *ifindex != 0).collect();
+    let mut dispatch = String::new();
+    let mut remap = String::new();
+    let mut check = String::new();
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let name = protocol_name(protocol);
+        let v4 = intercepted_ports(&tables.published, protocol);
+        let v6 = intercepted_ports(&tables.published_v6, protocol);
+        let Some((first, last)) = widest_gap(&(&v4 | &v6)) else {
+            continue;
+        };
+        for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
+            if let Some(ports) = port_set(ports) {
+                // Use an anonymous set for the ports. nft 1.0.6 crashes when it lists a named port set that a
+                // later version of nft has created.
+                let is_taken = format!("meta nfproto {family} {name} sport {ports}");
+                dispatch += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
+                check += &format!("\t\t{is_taken} goto skep_taken_port\n");
+            }
+        }
+        remap += &remap_chain(name, first, last);
+    }
+    if dispatch.is_empty() || uplinks.is_empty() {
+        return String::new();
+    }
+    let uplinks = nft_set(uplinks);
+    format!(
+        "\tset skep_masqueraded {{
+\t\ttype iface_index . nf_proto; flags dynamic; size 4096;
+\t}}
+{remap}\tchain skep_source_ports {{
+\t\ttype nat hook postrouting priority srcnat - 1; policy accept;
+\t\toif != {uplinks} accept
+{dispatch}\t}}
+\tchain skep_taken_port {{
+\t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
+\t}}
+\tchain skep_translated {{
+{check}\t}}
+\tchain skep_source_check {{
+\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
+\t\tct status & (snat | confirmed) == snat oif {uplinks} goto skep_translated
+\t}}
+"
+    )
+}
+
+/// Returns the chain that gives a connection a free source port in place of a published one. The chain also
+/// covers the node's own sockets. While the agent is down, published ports are not reserved, so the kernel
+/// may pick one as a socket's source port.
+fn remap_chain(name: &str, first: u16, last: u16) -> String {
+    let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
+    format!(
+        "\tchain skep_other_port_{name} {{
+\t\tfib saddr type local meta l4proto {name} snat to :{first}-{last}
+\t\tiifgroup {ENDPOINT_GROUP} {masquerade}
+\t\tmeta nfproto ipv4 iifname \"docker*\" {masquerade}
+\t\tmeta nfproto ipv4 iifname \"br-*\" {masquerade}
+\t\tmeta iif . meta nfproto @skep_masqueraded {masquerade}
+\t}}
+"
+    )
+}
+
+/// Returns the ports that the uplink's eBPF program intercepts or checks on the node's own addresses. UDP
+/// ports in host mode are left out. A UDP server may send first, and its peers expect the packets to come
+/// from the server's own port.
+fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
+    let is_taken = |entry: &&PublishedEntry| {
+        let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
+        entry.protocol == protocol && entry.floating_ip.is_none() && !keeps_port
+    };
+    let entries = entries.iter().filter(is_taken);
+    entries.map(|entry| entry.published_port).collect()
+}
+
+/// Returns the first and last port of the longest range of free ports. Returns `None` if `taken` is empty or
+/// leaves no port free.
+fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
+    if taken.is_empty() {
+        return None;
+    }
+    let above = || taken.range(FIRST_UNPRIVILEGED_PORT..).copied();
+    let firsts = [Some(FIRST_UNPRIVILEGED_PORT)]
+        .into_iter()
+        .chain(above().map(|port| port.checked_add(1)));
+    let lasts = above().map(|port| port - 1).chain([u16::MAX]);
+    let gaps = firsts.zip(lasts).filter_map(|(first, last)| Some((first?, last)));
+    gaps.filter(|(first, last)| first <= last)
+        .max_by_key(|(first, last)| last - first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_ports_come_from_the_widest_gap() {
+        let gap = |taken: &[u16]| widest_gap(&taken.iter().copied().collect());
+        assert_eq!(gap(&[]), None);
+        assert_eq!(gap(&[80, 443]), Some((1024, 65_535)));
+        assert_eq!(gap(&[1024, 8080, 51_820]), Some((8081, 51_819)));
+        assert_eq!(gap(&[60_000, 65_535]), Some((1024, 59_999)));
+        assert_eq!(gap(&(1..=u16::MAX).collect::<Vec<_>>()), None);
+    }
+
+    #[test]
+    fn nothing_published_leaves_no_rule() {
+        assert_eq!(chains(&Tables::default()), "");
+    }
+}

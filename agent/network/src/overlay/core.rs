@@ -1,0 +1,3 @@
+//! Chooses the tasks behind each virtual IP, and builds the data plane entries of overlay networks.
+
+pub(crate) mod router_containers;

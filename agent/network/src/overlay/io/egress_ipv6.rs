@@ -1,0 +1,71 @@
+//! Lets containers with an IPv6 address reach the outside, if the host has an IPv6 default route. The
+//! firewall masquerades them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use crate::NetworkError;
+use crate::driver::core::records::{ConnectedEndpoint, mac};
+use crate::firewall::io::iptables;
+use crate::io::sysctl;
+use crate::links::core::interfaces::Snapshot;
+use crate::links::io::netlink::Links;
+
+#[derive(Default)]
+pub struct EgressIpv6 {
+    /// The interfaces that accepted router advertisements before this agent turned on forwarding.
+    autoconfigured: BTreeSet<PathBuf>,
+}
+
+impl EgressIpv6 {
+    /// Turns on IPv6 forwarding and adds missing routes. Does nothing if no container needs IPv6 access to
+    /// the outside. With `full`, also repairs neighbour entries and sysctls, which can change without a
+    /// netlink event.
+    pub async fn sync(
+        &mut self,
+        links: &Links,
+        snapshot: &Snapshot,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
+        full: bool,
+    ) -> Result<(), NetworkError> {
+        if full {
+            sysctl::keep_router_advertisements(&self.autoconfigured)?;
+        }
+        let external = locals.values().filter(|local| !local.internal);
+        let endpoints = external.filter_map(|local| {
+            let link = snapshot.by_index(local.ifindex)?;
+            Some((local.address_v6?, link, mac(local.address)))
+        });
+        let endpoints: Vec<_> = endpoints.collect();
+        if endpoints.is_empty() {
+            return Ok(());
+        }
+        if !sysctl::is_forwarding_ipv6() {
+            if snapshot.default_routes_v6.is_empty() {
+                return Ok(());
+            }
+            self.start_forwarding().await?;
+        }
+        let neighbours = match full {
+            true => Some(links.permanent_neighbours().await?),
+            false => None,
+        };
+        for (address, link, mac) in endpoints {
+            let is_intact = snapshot.own_routes_v6.contains(&address)
+                && neighbours
+                    .as_ref()
+                    .is_none_or(|all| all.contains(&(link.index, address.into())));
+            if !is_intact {
+                links.route_ipv6(link, address, mac).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn start_forwarding(&mut self) -> Result<(), NetworkError> {
+        iptables::restrict_ipv6_forwarding().await?;
+        self.autoconfigured.extend(sysctl::autoconfigured_interfaces()?);
+        sysctl::keep_router_advertisements(&self.autoconfigured)?;
+        Ok(sysctl::enable_ipv6_forwarding()?)
+    }
+}

@@ -1,0 +1,5 @@
+//! Chooses each node's address, builds the input of the probes, and interprets their results.
+
+pub mod ended_tasks;
+pub mod peer_addresses;
+pub(crate) mod probes;

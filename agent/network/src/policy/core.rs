@@ -1,0 +1,3 @@
+//! Compiles labels into rules for the data plane and for DNS.
+
+pub(crate) mod rules;

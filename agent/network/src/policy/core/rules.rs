@@ -1,0 +1,438 @@
+//! Compiles network policy from the assignments into the tables of the data plane, and into the filters of
+//! the DNS server. `ebpf/programs/src/bin/datapath/policy_rules.rs` applies the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_dns::Egress;
+use skep_ebpf_loader::{
+    DropReason, MAX_PORT_RANGES, Policy, PortRange, RestrictedPort, RuleKey, ViolationKey, Workload,
+};
+use skep_model::policy::{ISOLATE_LABEL, isolation};
+use skep_model::policy_rules::{Destination, Source, full_names};
+use skep_model::{
+    Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkId, NetworkIsolation,
+    PolicyViolation, PublishMode, STACK_LABEL, TaskAssignment, TaskState, WorkloadAssignment, allow_list,
+    policy_rules, v4,
+};
+
+use crate::core::name_hash::hash64;
+use crate::core::ports::protocol_of;
+use crate::driver::core::records::ConnectedEndpoint;
+
+const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
+
+fn service_identity(name: &str) -> u64 {
+    hash64(&format!("service/{name}"))
+}
+
+fn container_identity(name: &str) -> u64 {
+    hash64(&format!("container/{name}"))
+}
+
+fn stack_identity(name: &str) -> u64 {
+    hash64(&format!("stack/{name}"))
+}
+
+fn pattern_identity(pattern: &str) -> u64 {
+    hash64(&format!("dns/{pattern}"))
+}
+
+/// The identities of a workload's service and stack. An *identity* is the hash of a name; policy rules refer
+/// to services and stacks by these hashes. For a workload without a stack, both values are the service's
+/// identity.
+pub fn identities(workload: &WorkloadAssignment) -> [u64; 2] {
+    let service = match workload.is_container {
+        true => container_identity(&workload.name),
+        false => service_identity(&workload.name),
+    };
+    match workload.stack.as_str() {
+        "" => [service, service],
+        stack => [service, stack_identity(stack)],
+    }
+}
+
+/// An isolated network.
+pub struct Isolation {
+    /// The identities of the services that may connect to all stacks.
+    proxies: BTreeSet<u64>,
+    pub audit: bool,
+}
+
+impl Isolation {
+    pub fn of(network: &NetworkAssignment) -> Option<Self> {
+        let NetworkIsolation { proxies, audit } = isolation(&network.labels)?;
+        let stack = network.labels.get(STACK_LABEL).map_or("", String::as_str);
+        let names = proxies.iter().flat_map(|name| full_names(name, stack));
+        Some(Self {
+            proxies: names.map(|name| service_identity(&name)).collect(),
+            audit,
+        })
+    }
+
+    /// The identities (name hashes) of the services and stacks that may resolve the workload's names on this
+    /// network.
+    pub fn audience(&self, workload: &WorkloadAssignment) -> BTreeSet<u64> {
+        let named = ingress_rules(workload).into_iter().map(|(peer, _)| peer);
+        let [_, stack] = identities(workload);
+        named.chain([stack]).chain(self.proxies.iter().copied()).collect()
+    }
+
+    fn flag(&self) -> u32 {
+        if self.audit {
+            Workload::ISOLATED_AUDIT
+        } else {
+            Workload::ISOLATED
+        }
+    }
+}
+
+/// An endpoint, and its owner if that is known.
+struct Endpoint<'a> {
+    network: &'a NetworkAssignment,
+    addresses: Vec<IpAddr>,
+    workload: Option<&'a WorkloadAssignment>,
+    /// The endpoint's task, if it runs on this node.
+    task: Option<&'a TaskAssignment>,
+    /// The isolation flags of all networks of the endpoint's container, if it runs on this node.
+    container_isolation: u32,
+}
+
+impl Endpoint<'_> {
+    /// Returns the `Workload` flags that result from the container's networks and egress rules.
+    fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
+        let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
+        // If a container is on an isolated network or has egress rules, also isolate its endpoint on the
+        // ingress network. All tasks with published ports share that network, so the container could
+        // otherwise use it to bypass its rules.
+        let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
+            Some(owner) if owner.audit => Workload::ISOLATED_AUDIT,
+            Some(_) => Workload::ISOLATED,
+            None => 0,
+        };
+        let inherited = if self.network.ingress {
+            self.container_isolation | by_egress
+        } else {
+            0
+        };
+        let is_confined = self.workload.is_some_and(|owner| {
+            let is_isolated = self.container_isolation & Workload::ISOLATED != 0;
+            !owner.is_gateway && (is_isolated || (owner.egress.is_some() && !owner.audit))
+        });
+        own | inherited | if is_confined { Workload::CONFINED } else { 0 }
+    }
+}
+
+/// The isolated networks, by id.
+type IsolatedNetworks<'a> = BTreeMap<&'a NetworkId, Isolation>;
+
+/// Compiles the policy for a node with these local endpoints.
+pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Policy {
+    let networks = assignments.networks.values();
+    let isolated: IsolatedNetworks<'_> = networks
+        .filter_map(|network| Some((&network.network_id, Isolation::of(network)?)))
+        .collect();
+    let endpoints = endpoints(assignments, locals, &isolated);
+    // The data plane needs to know the workloads of a network only if policy applies to one of the network's
+    // endpoints. Assume that policy applies to an endpoint whose workload is unknown, because the endpoint's
+    // earlier rules may still be in the data plane.
+    let needs_workloads = |endpoint: &&Endpoint<'_>| {
+        let has_rules =
+            |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
+        endpoint.workload.is_none_or(has_rules) || endpoint.network_flags(&isolated) != 0
+    };
+    let vnis: BTreeSet<u32> = endpoints
+        .iter()
+        .filter(needs_workloads)
+        .map(|endpoint| endpoint.network.vni)
+        .collect();
+    let mut policy = Policy {
+        restricted_ports: restricted_ports(assignments),
+        ..Policy::default()
+    };
+    let mut compiled: BTreeMap<(&str, bool, bool), Workload> = BTreeMap::new();
+    for endpoint in endpoints
+        .iter()
+        .filter(|endpoint| vnis.contains(&endpoint.network.vni))
+    {
+        let keys = endpoint
+            .addresses
+            .iter()
+            .map(|address| (endpoint.network.vni, *address));
+        let Some(owner) = endpoint.workload else {
+            policy.unknown.extend(keys);
+            continue;
+        };
+        let entry = compiled.entry((&owner.name, owner.is_container, endpoint.task.is_some()));
+        let mut workload = *entry.or_insert_with(|| add_rules(&mut policy, owner));
+        workload.flags |= endpoint.network_flags(&isolated);
+        let isolation = isolated.get(&endpoint.network.network_id);
+        if isolation.is_some_and(|isolation| isolation.proxies.contains(&workload.service)) {
+            workload.flags |= Workload::PROXY;
+        }
+        if let Some(task) = endpoint.task.filter(|_| owner.egress.is_some()) {
+            add_host_ports(&mut policy, workload.service, task);
+        }
+        policy.workloads.extend(keys.map(|key| (key, workload)));
+    }
+    // A container can still run after its network has left the assignments. Mark its addresses as having an
+    // unknown owner.
+    for local in locals
+        .values()
+        .filter(|local| !assignments.networks.contains_key(&local.network_id))
+    {
+        policy
+            .unknown
+            .extend(local.addresses().map(|address| (local.vni, address)));
+    }
+    policy
+}
+
+/// Lists the endpoints on overlay networks. Local endpoints come from the driver, as in `datapath/core/tables.rs`.
+fn endpoints<'a>(
+    assignments: &'a Assignments,
+    locals: &BTreeMap<String, ConnectedEndpoint>,
+    isolated: &IsolatedNetworks<'_>,
+) -> Vec<Endpoint<'a>> {
+    let self_index = assignments.swarm.as_ref().map(|swarm| swarm.self_index);
+    let mut endpoints = Vec::new();
+    let mut local_owners = BTreeMap::new();
+    for endpoint in assignments.endpoints.values() {
+        if Some(endpoint.node_index) == self_index {
+            let key = (endpoint.network_id.as_str(), v4(&endpoint.addresses));
+            local_owners.insert(key, (endpoint.workload.as_ref(), None));
+        } else if let Some(network) = assignments.networks.get(&endpoint.network_id) {
+            endpoints.push(Endpoint {
+                network,
+                addresses: endpoint.addresses.iter().map(|address| address.ip()).collect(),
+                workload: endpoint.workload.as_ref(),
+                task: None,
+                container_isolation: 0,
+            });
+        }
+    }
+    // Skip ended tasks, because their addresses may have been reassigned.
+    for task in assignments
+        .tasks
+        .values()
+        .filter(|task| task.observed_state <= TaskState::Running as i32)
+    {
+        for attached in &task.networks {
+            let key = (attached.network_id.as_str(), v4(&attached.addresses));
+            local_owners.insert(key, (task.workload.as_ref(), Some(task)));
+        }
+    }
+    let mut by_container: BTreeMap<u32, u32> = BTreeMap::new();
+    for local in locals.values() {
+        if let Some(isolation) = isolated.get(&local.network_id) {
+            *by_container.entry(local.container).or_default() |= isolation.flag();
+        }
+    }
+    endpoints.extend(locals.values().filter_map(|local| {
+        let owner = local_owners.get(&(local.network_id.as_str(), Some(local.address)));
+        let (workload, task) = owner.copied().unwrap_or_default();
+        Some(Endpoint {
+            network: assignments.networks.get(&local.network_id)?,
+            addresses: local.addresses().collect(),
+            workload,
+            task,
+            container_isolation: by_container.get(&local.container).copied().unwrap_or(0),
+        })
+    }));
+    endpoints
+}
+
+/// Adds a workload's rules to the policy, and returns the workload's entry. The entry does not include the
+/// flags of its networks.
+fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
+    let [service, stack] = identities(owner);
+    let mut allow = |peer, ports| {
+        let key = RuleKey {
+            subject: service,
+            peer,
+        };
+        policy.rules.entry(key).or_default().insert(ports);
+    };
+    for (peer, ports) in ingress_rules(owner) {
+        allow(peer, ports);
+    }
+    for (destination, ports) in egress_rules(owner) {
+        match destination {
+            Destination::Gateway => allow(RuleKey::GATEWAY, ports),
+            Destination::Internet => allow(RuleKey::INTERNET, ports),
+            Destination::Name(pattern) => allow(pattern_identity(&pattern), ports),
+            Destination::Network(network) => {
+                policy
+                    .egress_networks
+                    .entry((service, network))
+                    .or_default()
+                    .insert(ports);
+            }
+        }
+    }
+    let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
+    Workload {
+        service,
+        stack,
+        flags: flag(owner.ingress.is_some(), Workload::INGRESS_RULES)
+            | flag(owner.egress.is_some(), Workload::EGRESS_RULES)
+            | flag(owner.audit, Workload::AUDIT)
+            | flag(owner.is_gateway, Workload::GATEWAY),
+        pad: 0,
+    }
+}
+
+/// Returns the identities (name hashes) that may connect to the workload, each with the allowed ports. The
+/// managers refuse an invalid label. If an invalid label arrives anyway, no client is allowed.
+fn ingress_rules(owner: &WorkloadAssignment) -> Vec<(u64, PortRange)> {
+    let label = owner.ingress.as_deref();
+    let rules = label.and_then(|text| policy_rules::parse_ingress(text).ok());
+    let peers = |source: Source| match source {
+        Source::Service(name) => full_names(&name, &owner.stack)
+            .map(|name| service_identity(&name))
+            .collect(),
+        Source::Container(name) => vec![container_identity(&name)],
+        Source::Stack(name) => vec![stack_identity(&name)],
+        Source::OwnStack => vec![identities(owner)[1]],
+    };
+    let entries = rules.into_iter().flatten().flat_map(|rule| {
+        let ports = port_range(rule.ports);
+        peers(rule.peer).into_iter().map(move |peer| (peer, ports))
+    });
+    entries.collect()
+}
+
+/// Like [`ingress_rules`], for the allowed destinations.
+fn egress_rules(owner: &WorkloadAssignment) -> Vec<(Destination, PortRange)> {
+    let label = owner.egress.as_deref();
+    let rules = label.and_then(|text| policy_rules::parse_egress(text).ok());
+    rules
+        .into_iter()
+        .flatten()
+        .map(|rule| (rule.peer, port_range(rule.ports)))
+        .collect()
+}
+
+fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
+    ports.map_or(PortRange::ALL, |ports| PortRange {
+        first: ports.first,
+        last: ports.last,
+        protocols: (u16::from(ports.tcp) * PortRange::TCP) | (u16::from(ports.udp) * PortRange::UDP),
+    })
+}
+
+/// Lets a task with egress rules reply on its host-mode ports. A single rule covers the range from the lowest
+/// to the highest of these ports. The task cannot use the other ports in that range to open connections,
+/// because the firewall checks that each packet is a reply.
+fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
+    let ports = task
+        .ports
+        .iter()
+        .filter(|port| port.publish_mode() == PublishMode::Host);
+    let numbers: BTreeSet<u16> = ports
+        .filter_map(|port| port.target_port.try_into().ok())
+        .collect();
+    if let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) {
+        let key = RuleKey {
+            subject: service,
+            peer: RuleKey::HOST_PORTS,
+        };
+        let protocols = PortRange::TCP | PortRange::UDP;
+        policy.rules.entry(key).or_default().insert(PortRange {
+            first,
+            last,
+            protocols,
+        });
+    }
+}
+
+fn restricted_ports(assignments: &Assignments) -> Vec<RestrictedPort> {
+    let dedicated = assignments
+        .floating_ips
+        .values()
+        .filter(|floating_ip| floating_ip.dedicated);
+    let everywhere: Vec<Option<IpAddr>> = dedicated
+        .map(|floating_ip| Some(floating_ip.address.ip()))
+        .chain([None])
+        .collect();
+    let mut restricted = Vec::new();
+    for service in assignments.restricted_ports.values() {
+        let requested = [service.floating_ip.map(|address| address.ip())];
+        for config in &service.ports {
+            let (Some(protocol), Ok(port)) = (protocol_of(config.protocol), config.published_port.try_into())
+            else {
+                continue;
+            };
+            // The Engine publishes a host-mode port on all addresses of its node.
+            let addresses = match config.publish_mode() {
+                PublishMode::Host => &everywhere[..],
+                PublishMode::Ingress => &requested[..],
+            };
+            restricted.extend(addresses.iter().map(|&floating_ip| RestrictedPort {
+                protocol,
+                port,
+                floating_ip,
+                is_protected: service.is_protected,
+            }));
+        }
+    }
+    restricted
+}
+
+/// Returns the egress rules that the DNS server applies to a workload, or `None` if the workload has no
+/// egress rules.
+pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
+    owner.egress.as_ref()?;
+    let mut egress = Egress {
+        service: service_identity(&owner.name),
+        patterns: Vec::new(),
+        forwards_all: owner.audit,
+    };
+    for (destination, _) in egress_rules(owner) {
+        match destination {
+            Destination::Internet => egress.forwards_all = true,
+            Destination::Name(pattern) => egress
+                .patterns
+                .push((pattern.clone(), pattern_identity(&pattern))),
+            Destination::Gateway | Destination::Network(_) => {}
+        }
+    }
+    Some(egress)
+}
+
+/// Returns the label of the policy rule behind this drop reason, or `None` if no rule causes that reason.
+pub fn rule_label(reason: DropReason) -> Option<&'static str> {
+    match reason {
+        DropReason::Isolated => Some(ISOLATE_LABEL),
+        DropReason::IngressRule => Some(INGRESS_LABEL),
+        DropReason::EgressRule => Some(EGRESS_LABEL),
+        DropReason::RestrictedPort => Some(allow_list::LABEL),
+        _ => None,
+    }
+}
+
+/// Adds service names to the violation counters. Omits services that this node no longer knows.
+pub fn name_violations(
+    assignments: &Assignments,
+    counts: &BTreeMap<ViolationKey, u64>,
+) -> Vec<PolicyViolation> {
+    if counts.is_empty() {
+        return Vec::new();
+    }
+    let endpoints = assignments.endpoints.values().map(|endpoint| &endpoint.workload);
+    let workloads = endpoints
+        .chain(assignments.tasks.values().map(|task| &task.workload))
+        .flatten();
+    let names = workloads.map(|workload| (identities(workload)[0], workload.name.as_str()));
+    let names: BTreeMap<u64, &str> = names.chain([(0, "")]).collect();
+    let violations = counts.iter().filter_map(|(key, packets)| {
+        Some(PolicyViolation {
+            from: names.get(&key.client)?.to_string(),
+            to: names.get(&key.server)?.to_string(),
+            rule: rule_label(DropReason::from_number(key.reason)?)?.to_string(),
+            is_audited: key.is_audited != 0,
+            packets: *packets,
+        })
+    });
+    violations.collect()
+}

@@ -1,0 +1,4 @@
+//! Stores the forwarding table, and installs its firewall rules and routes.
+
+pub mod file;
+pub mod reply_routes;
