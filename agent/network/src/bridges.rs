@@ -2,3 +2,4 @@
 //! bridges.
 
 pub(crate) mod core;
+pub(crate) mod io;

@@ -1,6 +1,7 @@
 //! Pure code that several features share.
 
 pub mod constants;
+pub mod endpoint;
 pub(crate) mod name_hash;
 pub(crate) mod nft_syntax;
 pub mod ports;

@@ -1,5 +1,5 @@
 //! Docker's network driver, which connects containers to overlay networks. Also manages the local Docker
 //! network of each swarm network.
 
-pub mod core;
+pub(crate) mod core;
 pub(crate) mod io;

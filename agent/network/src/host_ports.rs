@@ -1,5 +1,5 @@
 //! The ports that a single container on an overlay publishes on its node (`docker run -p`, `mode=host`).
 //! `firewall/core/ruleset.rs` forwards their IPv4 clients.
 
-pub mod core;
+pub(crate) mod core;
 pub(crate) mod io;

@@ -2,7 +2,7 @@
 
 pub(crate) mod async_fd;
 pub mod namespace;
-pub mod nft;
+pub(crate) mod nft;
 pub(crate) mod port_owner;
 pub mod sysctl;
 pub mod tool_error;

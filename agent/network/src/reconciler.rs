@@ -29,7 +29,7 @@ use crate::dns::io::zone_server;
 use crate::driver::io::state::{ApplyRequest, Driver};
 use crate::flows::io::cleanup;
 use crate::io::namespace::Namespace;
-use crate::links::io::netlink::NodeLinks;
+use crate::links::io::node_links::NodeLinks;
 use crate::mesh::io::flow_announcer;
 use crate::mesh::io::ipv6::IngressIpv6;
 use crate::mesh::io::port_reservation::PortGuards;

@@ -14,13 +14,12 @@ use skep_ebpf_loader::Datapath;
 use crate::core::constants::NAMESPACE_FILE;
 use crate::encryption::io::devices;
 use crate::encryption::io::key_file::KeyFile;
-use crate::firewall::io::{firewalld, iptables};
+use crate::firewall::io::{firewalld, iptables, nftables};
 use crate::floating_ip::core::address_plan::plan_changes;
 use crate::floating_ip::core::placement::Placements;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interface_addresses::Interfaces;
 use crate::io::namespace::Namespace;
-use crate::io::nft;
 use crate::links::io::netlink::LinkError;
 use crate::{Driver, NetworkError};
 
@@ -82,7 +81,7 @@ pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(
 pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     let mut errors: Vec<NetworkError> = Vec::new();
     errors.extend(anycast::remove().await.err().map(Into::into));
-    errors.extend(nft::remove().await.err().map(Into::into));
+    errors.extend(nftables::remove().await.err().map(Into::into));
     errors.extend(iptables::remove().await.err().map(Into::into));
     errors.extend(firewalld::remove().await.err().map(Into::into));
     let links = driver.links().remove_node_links().await;

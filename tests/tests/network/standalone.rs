@@ -16,7 +16,7 @@ use skep_model::{
     NetworkAssignment, NetworkAttachment, PeerAssignment, PortConfig, Protocol, PublishedServiceAssignment,
     PublishedTask, RowsSpec, ServiceAssignment, SwarmAssignment, TunnelKey,
 };
-use skep_network::io::nft;
+use skep_network::firewall::io::nftables;
 use skep_network::{DesiredNetworkState, Network, NetworkConfig};
 use tokio::sync::watch;
 
@@ -136,7 +136,7 @@ async fn handle_command(
             .map(|()| "ok".to_string())
             .map_err(Into::into),
         ["problems"] => Ok(format!("problems: {:?}", network.problems().borrow())),
-        ["rules"] => Ok(nft::check().await.map(|()| "taken".to_string())?),
+        ["rules"] => Ok(nftables::check().await.map(|()| "taken".to_string())?),
         ["drops"] => Ok(format!("drops: {:?}", network.drops().await?)),
         ["keys"] => {
             let mut tunnel = network.tunnel();

@@ -17,7 +17,8 @@ use skep_host::core::disk_space::DiskSpace;
 use skep_host::io::system;
 use skep_manager::{Clock, Identity};
 use skep_network::core::constants::VXLAN_PORT;
-use skep_network::io::{namespace, nft, sysctl};
+use skep_network::firewall::io::nftables;
+use skep_network::io::{namespace, sysctl};
 use skep_network::links::io::netlink::Links;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -100,7 +101,7 @@ async fn refused_rules() -> Option<String> {
     if !system::has_command("nft") {
         return None;
     }
-    nft::check().await.err().map(|error| error.to_string())
+    nftables::check().await.err().map(|error| error.to_string())
 }
 
 fn has_modules() -> bool {

@@ -7,12 +7,11 @@ use anyhow::Context;
 use futures_util::future::try_join_all;
 use skep_host::io::system::interfaces;
 use skep_network::firewall::io::iptables;
-use skep_network::io::nft;
 use skep_network::port_forwarding::core::host::{HostTable, MARK_MASQUERADED};
 use skep_network::port_forwarding::core::rules::{self, PortForward};
 use skep_network::port_forwarding::core::targets::{ConnectTest, TargetHealth};
 use skep_network::port_forwarding::io::file::PortForwardingFile;
-use skep_network::port_forwarding::io::reply_routes;
+use skep_network::port_forwarding::io::{nft_table, reply_routes};
 
 use super::health_check;
 
@@ -57,7 +56,7 @@ impl PortForwarder {
     pub async fn repair(&mut self) -> anyhow::Result<()> {
         iptables::add_forwarded_rule().await?;
         reply_routes::run_batch(&rules::routes(&self.host)).await?;
-        if !nft::has_forwarding_table().await? {
+        if !nft_table::exists().await? {
             self.script.clear();
             self.apply_rules().await?;
         }
@@ -113,7 +112,7 @@ impl PortForwarder {
     async fn apply_rules(&mut self) -> anyhow::Result<()> {
         let script = rules::script(&self.host, &self.forwards(), &interfaces()?);
         if script != self.script {
-            nft::apply_forwarding_table(&script).await?;
+            nft_table::apply(&script).await?;
             self.script = script;
         }
         Ok(())
@@ -141,7 +140,7 @@ pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
 }
 
 pub async fn remove_rules() -> anyhow::Result<()> {
-    nft::apply_forwarding_table(&rules::removal_script()).await?;
+    nft_table::apply(&rules::removal_script()).await?;
     reply_routes::run_batch(&rules::routes_removal()).await?;
     Ok(iptables::remove_forwarded_rule().await?)
 }

@@ -23,3 +23,6 @@ pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
 pub const MIN_MTU_V6: u32 = 1280;
 pub const DNS_PORT: u16 = 53;
+
+/// The address of systemd-resolved's stub resolver.
+pub const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);

@@ -1,10 +1,11 @@
-//! Finds the published ports that every node serves: TCP and UDP ports in ingress mode, unless tied to one
-//! floating IP. `datapath/core/tables.rs` picks the tasks that get connections. `mesh/io/port_reservation.rs` finds
-//! ports that another process has bound.
+//! Port numbers with their protocols: the ports that services and containers publish, and their text in nft
+//! scripts and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::Protocol;
 use skep_model::{Assignments, PortConfig, Protocol as ModelProtocol, PublishMode};
 
@@ -17,6 +18,26 @@ pub struct Port {
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.number, protocol_name(self.protocol))
+    }
+}
+
+/// A port of this node that is forwarded to one container. Each address family has its own record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PortRecord {
+    /// The IANA protocol number.
+    pub protocol: u8,
+    pub host_ip: IpAddr,
+    pub host_port: u16,
+    pub container_port: u16,
+}
+
+impl PortRecord {
+    pub fn port(&self) -> Port {
+        let is_udp = self.protocol == Protocol::Udp.number();
+        Port {
+            protocol: if is_udp { Protocol::Udp } else { Protocol::Tcp },
+            number: self.host_port,
+        }
     }
 }
 

@@ -1,3 +1,3 @@
 //! The driver's saved state, and the checks of Docker's requests.
 
-pub mod records;
+pub(crate) mod records;

@@ -4,4 +4,5 @@
 pub(crate) mod firewalld;
 pub mod iptables;
 pub(crate) mod nft_events;
+pub mod nftables;
 pub(crate) mod watcher;

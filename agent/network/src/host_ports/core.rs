@@ -1,3 +1,3 @@
 //! Chooses host ports, and finds conflicts.
 
-pub mod bindings;
+pub(crate) mod bindings;

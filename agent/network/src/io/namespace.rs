@@ -11,6 +11,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, FileError};
+use skep_host::error_format::chain;
 use tokio::runtime::Handle;
 
 #[derive(Debug)]
@@ -68,12 +69,20 @@ impl Namespace {
 ///
 /// # Errors
 /// When the path cannot be inspected.
-pub fn exists(path: &Path) -> io::Result<bool> {
+fn exists(path: &Path) -> io::Result<bool> {
     match File::open(path) {
         Ok(file) => Ok(fstatfs(file)?.filesystem_type() == NSFS_MAGIC),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Whether a container's namespace exists. If the check fails, the namespace counts as missing.
+pub fn is_mounted(namespace: &Path) -> bool {
+    exists(namespace).unwrap_or_else(|error| {
+        tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "cannot inspect a container's namespace");
+        false
+    })
 }
 
 /// Runs `work` on a thread inside a container's namespace.

@@ -1,8 +1,6 @@
-//! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did
-//! not" and "nft refused to" come from here. The rules are in `firewall/core/ruleset.rs` and
-//! `core/container_*.rs`.
+//! Runs the `nft` command with a deadline, on the node and inside containers. The errors "nft did not" and
+//! "nft refused to" come from here. Each feature builds its own scripts.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -11,115 +9,28 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::access::core::deny_list;
 use crate::core::tool_output::first_error;
-use crate::dns::core::rate_limit;
-use crate::firewall::core::notrack::NOTRACK_SCRIPT;
-use crate::firewall::core::ruleset::TABLE;
-use crate::firewall::core::samples;
 use crate::io::tool_error::ToolError;
-use crate::port_forwarding::core;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Replaces Skep's nftables table in one transaction.
+/// Runs a script in one transaction. `operation` describes the script in errors.
 ///
 /// # Errors
-/// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply(script: &str) -> Result<(), ToolError> {
-    run("replace table skep", &["-f", "-"], script).await
+/// When nft is missing or refuses the script. The old rules then stay in force.
+pub(crate) async fn apply(operation: &'static str, script: &str) -> Result<(), ToolError> {
+    run(operation, &["-f", "-"], script).await
 }
 
-/// Whether Skep's nftables table exists.
-///
-/// # Errors
-/// When nft is not installed.
-pub async fn exists() -> Result<bool, ToolError> {
-    has_chain("inet", TABLE, "skep_postrouting").await
-}
-
-/// Whether the port forwarding table exists.
-///
-/// # Errors
-/// When nft is not installed.
-pub async fn has_forwarding_table() -> Result<bool, ToolError> {
-    has_chain("ip", core::rules::TABLE, "skep_signs").await
-}
-
-/// Replaces or removes the port forwarding table.
-///
-/// # Errors
-/// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply_forwarding_table(script: &str) -> Result<(), ToolError> {
-    run("replace table skep_passing", &["-f", "-"], script).await
-}
-
-async fn has_chain(family: &str, table: &str, chain: &str) -> Result<bool, ToolError> {
+pub(crate) async fn has_chain(family: &str, table: &str, chain: &str) -> Result<bool, ToolError> {
     let arguments = ["list", "chain", family, table, chain];
     is_accepted("check for Skep's table", &arguments, "").await
-}
-
-/// Replaces or removes the table that limits the rate of DNS queries from outside.
-///
-/// # Errors
-/// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply_dns_rate_limit(script: &str) -> Result<(), ToolError> {
-    run("replace table skep_dns", &["-f", "-"], script).await
-}
-
-/// Changes the table of the deny list in one transaction.
-///
-/// # Errors
-/// When nft is missing or refuses the script.
-pub async fn apply_deny_table(script: &str) -> Result<(), ToolError> {
-    run("update table skep_deny", &["-f", "-"], script).await
-}
-
-/// Whether the deny list table `name` is active. This dry-runs a command on the table (`nft -c`), because
-/// `nft list` would read all bans.
-///
-/// # Errors
-/// When nft is not installed.
-pub async fn has_deny_table(name: &str) -> Result<bool, ToolError> {
-    let script = format!("flush chain {name} skep_limits\n");
-    is_accepted("check for table skep_deny", &["-c", "-f", "-"], &script).await
-}
-
-/// Removes Skep's nftables tables if they exist.
-///
-/// # Errors
-/// When nft is missing or refuses the script.
-pub async fn remove() -> Result<(), ToolError> {
-    let dns_removal = rate_limit::script(&BTreeSet::new());
-    let deny_removal = deny_list::removal_script();
-    let script = format!("{dns_removal}{deny_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
-    run("remove table skep", &["-f", "-"], &script).await
-}
-
-/// Turns off connection tracking inside the container whose network namespace is at the path `namespace`.
-///
-/// # Errors
-/// When the namespace is gone, nft is missing, or nft refuses the script.
-pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
-    let operation = "leave a container untracked";
-    apply_inside(Path::new(namespace), operation, NOTRACK_SCRIPT).await
-}
-
-/// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
-///
-/// # Errors
-/// When nft is missing or refuses a rule.
-pub async fn check() -> Result<(), ToolError> {
-    for script in samples::scripts() {
-        run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
-    }
-    Ok(())
 }
 
 /// Runs a script in the network namespace of a container.
 ///
 /// # Errors
-/// The same errors as for [`disable_conntrack`].
+/// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
     let mut nsenter = Command::new("nsenter");
     nsenter.arg(format!("--net={}", namespace.display()));
@@ -128,7 +39,11 @@ pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &st
 }
 
 /// Like [`run`], but returns `false` if nft refuses the command.
-async fn is_accepted(operation: &'static str, arguments: &[&str], input: &str) -> Result<bool, ToolError> {
+pub(crate) async fn is_accepted(
+    operation: &'static str,
+    arguments: &[&str],
+    input: &str,
+) -> Result<bool, ToolError> {
     match run(operation, arguments, input).await {
         Ok(()) => Ok(true),
         Err(ToolError::Refused(..)) => Ok(false),
@@ -136,7 +51,7 @@ async fn is_accepted(operation: &'static str, arguments: &[&str], input: &str) -
     }
 }
 
-async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
+pub(crate) async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
     let mut nft = Command::new("nft");
     nft.args(arguments);
     run_with_input("nft", operation, nft, input).await

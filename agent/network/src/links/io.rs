@@ -2,4 +2,5 @@
 
 pub(crate) mod endpoints;
 pub mod netlink;
+pub(crate) mod node_links;
 pub(crate) mod parse;

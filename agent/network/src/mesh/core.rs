@@ -1,4 +1,5 @@
 //! Builds the data plane entries and the firewall rules of published ports.
 
+pub(crate) mod entries;
 pub(crate) mod ipv6;
 pub(crate) mod source_port_remap;

@@ -3,4 +3,6 @@
 pub(crate) mod flow_announcer;
 pub(crate) mod ipv6;
 pub(crate) mod ipv6_address;
+pub(crate) mod listeners;
 pub(crate) mod port_reservation;
+pub(crate) mod routes;

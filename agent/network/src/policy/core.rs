@@ -1,3 +1,4 @@
 //! Compiles labels into rules for the data plane and for DNS.
 
+pub(crate) mod dns_event;
 pub(crate) mod rules;

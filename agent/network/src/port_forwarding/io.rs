@@ -1,4 +1,5 @@
 //! Stores the forwarding table, and installs its firewall rules and routes.
 
 pub mod file;
+pub mod nft_table;
 pub mod reply_routes;

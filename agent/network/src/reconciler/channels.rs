@@ -11,8 +11,8 @@ use skep_model::Address;
 use skep_model::api::dns::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
-use crate::driver::core::records::ConnectedEndpoint;
 use crate::driver::io::state::ApplyRequest;
 use crate::encryption::io::tunnel;
 use crate::firewall::io::watcher::FirewallStatus;

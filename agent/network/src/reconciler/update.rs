@@ -19,29 +19,32 @@ use tokio::task::block_in_place;
 use super::NetworkReconciler;
 use crate::access::core::allow_lists;
 use crate::access::core::deny_list::{DenyRules, DenyTable};
-use crate::bridges::core::gwbridge::missing_aliases;
+use crate::bridges::core::gwbridge::{Bridges, missing_aliases};
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::problems::{self, Problem, Problems};
 use crate::datapath::core::tables::{self, Inputs};
 use crate::dns::core::container_table;
 use crate::dns::io::host_settings;
-use crate::driver::core::records::{Bridges, ConnectedEndpoint};
 use crate::firewall::core::ruleset::{FirewallInputs, dedicated_ports, script};
+use crate::firewall::io::nftables;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::core::placement::{Placements, placements};
 use crate::floating_ip::io::raw_socket;
 use crate::gateway::core::config::{GatewayInput, build_config};
-use crate::io::{nft, sysctl};
+use crate::io::sysctl;
 use crate::links::core::interfaces::{Snapshot, are_node_links_intact, overlay_mtu};
 use crate::links::core::uplinks::{
     other_addresses, primary_addresses, reported_addresses, source_address, uplinks,
 };
-use crate::links::io::netlink::NodeLinks;
+use crate::links::io::node_links::NodeLinks;
 use crate::mesh::core::source_port_remap;
+use crate::overlay::core::entries::OverlayInputs;
+use crate::peers::core::health::NodeHealth;
 use crate::peers::core::peer_addresses;
 use crate::peers::core::probes::probe_keys;
-use crate::port_forwarding::core;
+use crate::port_forwarding::core::mesh;
 use crate::port_forwarding::io::file::PortForwardingFile;
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError};
 
@@ -104,18 +107,23 @@ impl NetworkReconciler {
         }
 
         // Build the tables of the data plane, and write them to the eBPF maps.
+        let health = NodeHealth {
+            self_index,
+            alive: (*alive).clone(),
+            silent: (*silent).clone(),
+            withdrawn,
+        };
         let inputs = Inputs {
-            assignments,
-            alive: &alive,
-            silent: &silent,
-            locals: &locals,
+            overlay: OverlayInputs {
+                assignments,
+                health: &health,
+                locals: &locals,
+                tunnel_addresses: &tunnel.addresses,
+                mtu,
+            },
             uplinks: &uplinks,
             occupied_ports: &occupied_ports,
-            withdrawn: &withdrawn,
             floating_ip_interfaces: &ip_placements,
-            tunnel_addresses: &tunnel.addresses,
-            self_index,
-            mtu,
         };
         let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
@@ -126,7 +134,7 @@ impl NetworkReconciler {
         match PortForwardingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
             Ok(Some(host)) => {
-                problems.extend(core::mesh::adapt(&mut built.tables.published, &host));
+                problems.extend(mesh::adapt(&mut built.tables.published, &host));
                 // Exempt the migration's hosts from bans. Hosts that are still in Swarm masquerade the
                 // clients that they forward, so a ban on such a host would block all of its clients.
                 let hosts = host.table.hosts.iter().filter(|_| !bans.list.is_empty());
@@ -159,7 +167,7 @@ impl NetworkReconciler {
         });
 
         // Update DNS, the gateway, the probes and the firewall.
-        let visible = tables::effective_assignments(&inputs);
+        let visible = inputs.overlay.backends().effective_assignments();
         let dns = Arc::new(container_table::table(&visible, &namespaces(&locals)));
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);
@@ -388,7 +396,7 @@ impl NetworkReconciler {
         problems.extend(self.sources.firewall_status.borrow().problems.iter().cloned());
         if ruleset != self.firewall {
             self.firewall.clear();
-            nft::apply(&ruleset).await?;
+            nftables::apply(&ruleset).await?;
             self.firewall = ruleset;
         }
         if !locals.is_empty() && !sysctl::is_forwarding()? {

@@ -14,7 +14,7 @@ use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
 use skep_model::NodeDescription;
 use skep_model::desired_state::DesiredState;
-use skep_network::io::nft;
+use skep_network::firewall::io::nftables;
 use skep_network::io::tool_error::ToolError;
 use skep_network::remove_local_networks;
 use tokio::sync::oneshot;
@@ -168,7 +168,7 @@ impl Daemon {
 
 /// Fails if the host rejects Skep's firewall rules, because the node would have no network.
 async fn check_firewall_support() -> Result<(), ApiError> {
-    match nft::check().await {
+    match nftables::check().await {
         Ok(()) => Ok(()),
         // A timeout means that the host is busy, not that it rejects the rules. So the check passes.
         Err(failure @ ToolError::TimedOut(..)) => {

@@ -9,7 +9,7 @@ use skep_host::error_format::chain;
 use skep_manager::NodeClient;
 use skep_model::desired_state::DesiredState;
 use skep_model::{AttachmentAssignment, AttachmentId, NodeId, UpdateAttachment, v4};
-use skep_network::driver::core::records::ConnectedEndpoint;
+use skep_network::core::endpoint::ConnectedEndpoint;
 use skep_network::{Driver, Network};
 use tokio::sync::watch;
 use tokio::time::sleep;

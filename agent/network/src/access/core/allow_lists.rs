@@ -4,7 +4,7 @@
 //! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall
 //!   rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -21,6 +21,22 @@ use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 /// Converts a list of allowed client networks to the data plane's type.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
+}
+
+/// Adds the entries of [`host_entries`] to `tables`, which must already have the routing mesh's ports.
+pub fn add_host_entries(assignments: &Assignments, tables: &mut Tables) {
+    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.floating_ip);
+    let in_mesh: BTreeSet<_> = tables.published.iter().map(key).collect();
+    for entry in host_entries(assignments, &tables.ingress) {
+        // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
+        if in_mesh.contains(&key(&entry)) {
+            continue;
+        }
+        if entry.floating_ip.is_none_or(|address| address.is_ipv6()) {
+            tables.published_v6.push(entry.clone());
+        }
+        tables.published.push(entry);
+    }
 }
 
 /// Returns the data plane entries for host-mode ports that have an allow list. While any client is banned,

@@ -91,21 +91,39 @@ impl DenyListWriter {
 async fn sync_table(installed: &mut Option<InstalledTable>, desired: &DenyTable) -> Result<(), ToolError> {
     let previous = installed.take();
     if desired.is_empty() {
-        return nft::apply_deny_table(&removal_script()).await;
+        return apply_deny_table(&removal_script()).await;
     }
     let (table, scripts) = match previous {
-        Some(mut table) if nft::has_deny_table(table.name).await? => {
+        Some(mut table) if has_deny_table(table.name).await? => {
             let scripts = table.update(desired);
             (table, scripts)
         }
         _ => {
-            let is_first_in_use = nft::has_deny_table(TABLES[0]).await?;
+            let is_first_in_use = has_deny_table(TABLES[0]).await?;
             InstalledTable::create(TABLES[usize::from(is_first_in_use)], desired)
         }
     };
     for script in scripts {
-        nft::apply_deny_table(&script).await?;
+        apply_deny_table(&script).await?;
     }
     *installed = Some(table);
     Ok(())
+}
+
+/// Changes the table of the deny list in one transaction.
+///
+/// # Errors
+/// When nft is missing or refuses the script.
+async fn apply_deny_table(script: &str) -> Result<(), ToolError> {
+    nft::apply("update table skep_deny", script).await
+}
+
+/// Whether the deny list table `name` is active. This dry-runs a command on the table (`nft -c`), because
+/// `nft list` would read all bans.
+///
+/// # Errors
+/// When nft is not installed.
+async fn has_deny_table(name: &str) -> Result<bool, ToolError> {
+    let script = format!("flush chain {name} skep_limits\n");
+    nft::is_accepted("check for table skep_deny", &["-c", "-f", "-"], &script).await
 }

@@ -8,12 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
+use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
 use skep_model::GWBRIDGE;
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
-use crate::driver::core::records::{Bridges, ConnectedEndpoint};
 use crate::links::core::interfaces::Snapshot;
+
+/// The host's bridges, classified using the Engine's list of networks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bridges {
+    /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
+    pub gwbridge: Option<String>,
+    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is
+    /// listed here.
+    pub foreign: BTreeSet<String>,
+}
 
 impl Bridges {
     pub fn gwbridge_name(&self) -> &str {

@@ -2,19 +2,17 @@
 //! `/etc/resolv.conf` or systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_model::DnsConfig;
 
-use crate::core::constants::DNS_PORT;
+use crate::core::constants::{DNS_PORT, STUB_RESOLVER};
 use crate::dns::core::resolv_conf;
 
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads
-/// [`SYSTEMD_PATH`] instead, as Docker does.
-pub(crate) const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+/// If [`RESOLV_CONF`] lists only [`STUB_RESOLVER`], Skep reads this file instead, as Docker does.
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The node's name servers, in order. Empty if there is no file.

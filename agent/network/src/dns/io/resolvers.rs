@@ -15,8 +15,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::dns::io::container_sockets::{self, SandboxError};
-use crate::driver::core::records::ConnectedEndpoint;
+use crate::io::namespace;
 
 /// How often to check whether a new container's network namespace exists, during `FAST_POLL_DURATION`. The
 /// interval is short because DNS must work when the container's process starts. Older Engines create the
@@ -135,7 +136,7 @@ impl Shared {
             };
             sleep(backoff.next(rand::random())).await;
             // An error is expected if the container has ended meanwhile.
-            if container_sockets::exists(&namespace) {
+            if namespace::is_mounted(&namespace) {
                 self.set_status(number, Status::Failed(chain(&error)));
             }
         }
@@ -173,7 +174,7 @@ impl Shared {
 
 async fn wait_for_namespace(namespace: &Path) {
     let start = Instant::now();
-    while !container_sockets::exists(namespace) {
+    while !namespace::is_mounted(namespace) {
         let is_new = start.elapsed() < FAST_POLL_DURATION;
         sleep(if is_new {
             FAST_POLL_INTERVAL

@@ -123,7 +123,7 @@ impl ZoneServer {
             return Ok(());
         }
         self.rate_limit_script.clear();
-        let applied = nft::apply_dns_rate_limit(&limits).await;
+        let applied = nft::apply("replace table skep_dns", &limits).await;
         applied
             .map_err(|error| format!("DNS questions from outside cannot be limited: {}", chain(&error)))?;
         self.rate_limit_script = limits;

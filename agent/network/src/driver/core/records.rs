@@ -17,7 +17,9 @@ use skep_docker::core::driver_protocol;
 use skep_docker::core::driver_protocol::{NETWORK_ID_OPTION, VNI_OPTION};
 use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, NetworkId, v4};
 
-use crate::host_ports::core::bindings::PortRecord;
+use crate::bridges::core::gwbridge::Bridges;
+use crate::core::endpoint::{ConnectedEndpoint, mac};
+use crate::core::ports::PortRecord;
 use crate::links::core::interfaces::NAME_PREFIX;
 
 /// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or
@@ -59,16 +61,6 @@ pub struct DriverRecords {
     /// The most recently assigned container number. All endpoints of a container share its number.
     pub last_container: u32,
     pub bridges: Bridges,
-}
-
-/// The host's bridges, classified using the Engine's list of networks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bridges {
-    /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
-    pub gwbridge: Option<String>,
-    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is
-    /// listed here.
-    pub foreign: BTreeSet<String>,
 }
 
 /// The settings of the local Docker network that represents an overlay on this node.
@@ -123,31 +115,6 @@ pub struct JoinRecord {
 /// uses the most specific route. When that route's endpoint is removed, the next route takes over. Apart from
 /// the resolver, no address within these prefixes is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
-
-/// A connected container endpoint on this node, in the form that the data plane and DNS use.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConnectedEndpoint {
-    /// The network's id in the swarm.
-    pub network_id: NetworkId,
-    pub vni: u32,
-    pub address: Ipv4Addr,
-    pub address_v6: Option<Ipv6Addr>,
-    pub ifindex: u32,
-    pub container: u32,
-    /// Path of the container's network namespace.
-    pub namespace: PathBuf,
-    pub internal: bool,
-    /// The index of the endpoint's alias address on `docker_gwbridge`. `None` on an internal network.
-    pub alias_index: Option<u32>,
-    pub ports: Vec<PortRecord>,
-}
-
-impl ConnectedEndpoint {
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let v6 = self.address_v6.map(IpAddr::V6);
-        [IpAddr::V4(self.address)].into_iter().chain(v6)
-    }
-}
 
 /// The kernel changes that Docker's Join call requires, and the response to that call.
 #[derive(Debug, PartialEq, Eq)]
@@ -414,6 +381,12 @@ impl DriverRecords {
         connected.collect()
     }
 
+    /// Lists the host ports of all endpoints, each with its endpoint's address.
+    pub fn host_ports(&self) -> impl Iterator<Item = (Ipv4Addr, PortRecord)> {
+        let endpoints = self.endpoints.values();
+        endpoints.flat_map(|endpoint| endpoint.ports.iter().map(|port| (endpoint.address, *port)))
+    }
+
     /// Maps the Engine's id of each local network to the swarm's id of that network.
     pub fn local_network_ids(&self) -> BTreeMap<String, NetworkId> {
         let networks = self.local_networks.iter();
@@ -521,12 +494,6 @@ fn join_response(
         // networks.
         disable_gateway_service: network.internal,
     }
-}
-
-/// A container's MAC address, derived from its IPv4 address a.b.c.d: 02:42:a:b:c:d.
-pub fn mac(address: Ipv4Addr) -> [u8; 6] {
-    let [a, b, c, d] = address.octets();
-    [0x02, 0x42, a, b, c, d]
 }
 
 fn mac_text(address: Ipv4Addr) -> String {

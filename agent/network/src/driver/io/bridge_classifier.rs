@@ -10,7 +10,7 @@ use skep_model::GWBRIDGE;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::driver::core::records::Bridges;
+use crate::bridges::core::gwbridge::Bridges;
 use crate::{Driver, NetworkError};
 
 /// How long to wait before classifying a new bridge. Docker creates a bridge before it lists the network, so

@@ -16,14 +16,13 @@ use tokio::time::timeout;
 
 use crate::core::constants::{MIN_MTU_V6, RESOLVER};
 use crate::core::ports::published_ports;
-use crate::datapath::core::tables;
-use crate::dns::io::container_sockets;
 use crate::driver::core::records::{JoinPlan, RequestError};
 use crate::driver::io::ipv6_default_route;
 use crate::driver::io::state::{DATA_PLANE_TIMEOUT, DataPlaneHandle, Driver, DriverError, apply};
 use crate::host_ports::io::reservation::PortRequest;
-use crate::io::sysctl;
+use crate::io::{namespace, sysctl};
 use crate::links::core::interfaces::network_mtu;
+use crate::overlay::core::entries;
 
 impl Driver {
     /// Handles one call from dockerd.
@@ -96,7 +95,7 @@ impl Driver {
             self.connect_endpoint(&plane, &request.endpoint_id, &plan).await?;
             // Wait for the container's DNS only for its first endpoint, and only if its network namespace
             // exists. Older Engines create the namespace only after `Join` has returned.
-            if !plan.is_first || !container_sockets::exists(Path::new(&request.sandbox_key)) {
+            if !plan.is_first || !namespace::is_mounted(Path::new(&request.sandbox_key)) {
                 return Ok(());
             }
             let ready = timeout(DATA_PLANE_TIMEOUT, self.wait_for_resolver(plan.address)).await;
@@ -121,10 +120,10 @@ impl Driver {
         plan: &JoinPlan,
     ) -> Result<(), DriverError> {
         let assignments = plane.desired.borrow().assignments.clone();
-        let networks = tables::networks(&assignments);
+        let networks = entries::networks(&assignments);
         let mut mtu = *plane.mtu.borrow();
         if let Some(network) = networks.get(&plan.network_id) {
-            mtu = tables::container_mtu(network, mtu);
+            mtu = entries::container_mtu(network, mtu);
             if network.encrypted {
                 wait_for_tunnel(plane).await?;
             }

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::dns::io::container_sockets;
-use crate::driver::core::records::{ConnectedEndpoint, route_placeholder};
+use crate::core::endpoint::ConnectedEndpoint;
+use crate::driver::core::records::route_placeholder;
 use crate::io::namespace;
 use crate::links::io::netlink::{LinkError, netlink_error};
 
@@ -70,7 +70,7 @@ async fn try_add(local: &ConnectedEndpoint) -> bool {
 async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkError> {
     let path = &local.namespace;
     let address = route_placeholder(local.address);
-    if !container_sockets::exists(path) {
+    if !namespace::is_mounted(path) {
         return Ok(false);
     }
     let (connection, handle, _) = namespace::run_at_path(path, new_connection)?.map_err(LinkError::Open)?;

@@ -20,13 +20,16 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::DesiredNetworkState;
+use crate::bridges::core::gwbridge::Bridges;
+use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::ports::PortRecord;
 use crate::dns::io::{container_sockets, resolvers};
-use crate::driver::core::records::{Bridges, ConnectedEndpoint, DriverRecords, JoinRecord, RequestError};
+use crate::driver::core::records::{DriverRecords, JoinRecord, RequestError};
 use crate::driver::io::records_file::RecordsFile;
 use crate::encryption::io::tunnel;
-use crate::host_ports::core::bindings::PortRecord;
 use crate::host_ports::io::ipv6_proxy::{Aliases, Proxy};
 use crate::host_ports::io::reservation::{HostPorts, PortError};
+use crate::io::namespace;
 use crate::links::core::interfaces::Snapshot;
 use crate::links::io::netlink::{LinkError, Links};
 
@@ -116,7 +119,7 @@ impl State {
     /// Releases unused ports and saves the records, after an endpoint, its ports or a network was removed. If
     /// saving fails, the error is only logged, because [`Driver::prune`] cleans up later.
     pub(super) fn save_after_removal(&mut self) {
-        self.ports.release_unused(&self.records.endpoints);
+        self.ports.release_unused(self.records.host_ports());
         self.previous_ports
             .retain(|sandbox, _| self.records.is_joined(sandbox));
         if let Err(error) = self.save() {
@@ -178,7 +181,7 @@ impl Driver {
     /// that another process has bound.
     pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
         let state = &mut *self.shared.state.lock().await;
-        state.ports.restore(&state.records.endpoints, snapshot)
+        state.ports.restore(state.records.host_ports(), snapshot)
     }
 
     pub fn set_aliases(&self, aliases: Aliases) {
@@ -356,7 +359,7 @@ impl Driver {
             sleep(NAMESPACE_TEARDOWN_DELAY).await;
             // The lock keeps the container from joining a network again while the DNS rules are removed.
             let state = driver.shared.state.lock().await;
-            if state.records.is_joined(&joined.sandbox_key) || !container_sockets::exists(&namespace) {
+            if state.records.is_joined(&joined.sandbox_key) || !namespace::is_mounted(&namespace) {
                 return;
             }
             if let Err(error) = container_sockets::remove_redirect(&namespace).await {

@@ -13,10 +13,9 @@ use skep_ebpf_loader::{
 
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::{MESH_ADDRESS, RESOLVER};
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::nft_syntax::{nft_set, port_set};
-use crate::core::ports::{Port, protocol_name, ranges};
-use crate::driver::core::records::ConnectedEndpoint;
-use crate::host_ports::core::bindings::PortRecord;
+use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The name of Skep's nftables table, which is in the family `inet`.

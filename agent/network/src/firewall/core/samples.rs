@@ -13,12 +13,11 @@ use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment
 
 use crate::access::core::allow_lists;
 use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
-use crate::core::ports::Port;
+use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
-use crate::driver::core::records::ConnectedEndpoint;
 use crate::firewall::core::notrack;
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
-use crate::host_ports::core::bindings::PortRecord;
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::source_port_remap;
 use crate::port_forwarding::core::host::HostTable;

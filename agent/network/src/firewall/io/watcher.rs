@@ -17,8 +17,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::NetworkError;
 use crate::firewall::io::nft_events::NftEvents;
-use crate::firewall::io::{firewalld, iptables};
-use crate::io::{nft, sysctl};
+use crate::firewall::io::{firewalld, iptables, nftables};
+use crate::io::sysctl;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a second check after rules were lost. dockerd may still be restoring its own chains
@@ -68,7 +68,7 @@ fn log_events_error(error: &io::Error) {
 }
 
 async fn check(status: &watch::Sender<FirewallStatus>) {
-    let table = nft::exists().await;
+    let table = nftables::exists().await;
     // If Skep's nftables table is missing, notify the network reconciler now, because the checks below may be
     // slow. Notify it again at every check until the table is back, because its attempt to restore the table
     // may have failed.

@@ -10,8 +10,9 @@ use skep_ebpf_loader::{DropReason, FlowSample};
 use skep_model::ingress_ipv6::dual_stack;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::protocol_of;
-use crate::driver::core::records::ConnectedEndpoint;
+use crate::policy::core::dns_event::DnsEvent;
 use crate::policy::core::rules::rule_label;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
@@ -20,13 +21,6 @@ const MAX_FLOWS_PER_BATCH: usize = 8192;
 
 /// The maximum number of external addresses whose names are remembered.
 const MAX_NAMES: usize = 8192;
-
-/// The outcome of a container's query for an external name.
-#[derive(Clone, Debug)]
-pub enum DnsEvent {
-    Resolved { name: String, addresses: Vec<IpAddr> },
-    Denied { client: IpAddr, name: String },
-}
 
 #[derive(Debug, Default)]
 pub struct FlowAggregator {

@@ -13,7 +13,7 @@ use skep_model::{
 use skep_routing::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 
 use crate::access::core::deny_list::DenyRules;
-use crate::driver::core::records::ConnectedEndpoint;
+use crate::core::endpoint::ConnectedEndpoint;
 
 /// Everything that the agent sends to the gateway: the configuration and the deny list. Each gateway process
 /// gets the complete deny list once, and then only its changes.

@@ -5,35 +5,16 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
 use skep_docker::core::driver_protocol::PortBinding;
 use skep_ebpf_loader::Protocol;
 
-use crate::core::ports::Port;
+use crate::core::ports::{Port, PortRecord};
 
 /// The range from which `-p 80` and `-P` choose a host port. Docker uses the same range, which is the default
 /// of `ip_local_port_range`.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 32768..=60999;
 
-/// A port of this node that is forwarded to one container. Each address family has its own record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PortRecord {
-    /// The IANA protocol number.
-    pub protocol: u8,
-    pub host_ip: IpAddr,
-    pub host_port: u16,
-    pub container_port: u16,
-}
-
 impl PortRecord {
-    pub fn port(&self) -> Port {
-        let is_udp = self.protocol == Protocol::Udp.number();
-        Port {
-            protocol: if is_udp { Protocol::Udp } else { Protocol::Tcp },
-            number: self.host_port,
-        }
-    }
-
     fn overlaps(&self, other: &PortRecord) -> bool {
         self.port() == other.port()
             && self.host_ip.is_ipv4() == other.host_ip.is_ipv4()

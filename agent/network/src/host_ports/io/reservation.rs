@@ -13,11 +13,9 @@ use socket2::{Domain, Socket, Type};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::constants::{DNS_PORT, RESOLVER};
-use crate::core::ports::{Port, protocol_name};
-use crate::dns::io::host_settings::STUB_RESOLVER;
-use crate::driver::core::records::EndpointRecord;
-use crate::host_ports::core::bindings::{PortRecord, candidates};
+use crate::core::constants::{DNS_PORT, RESOLVER, STUB_RESOLVER};
+use crate::core::ports::{Port, PortRecord, protocol_name};
+use crate::host_ports::core::bindings::candidates;
 use crate::host_ports::io::ipv6_proxy::Proxy;
 use crate::io::port_owner::PortOwners;
 use crate::links::core::interfaces::Snapshot;
@@ -144,9 +142,9 @@ impl HostPorts {
         Ok(reserved)
     }
 
-    /// Releases the ports that no endpoint has any more.
-    pub fn release_unused(&mut self, endpoints: &BTreeMap<String, EndpointRecord>) {
-        let used: BTreeSet<&PortRecord> = endpoints.values().flat_map(|endpoint| &endpoint.ports).collect();
+    /// Releases all ports except `used`, which lists each port with its container's address.
+    pub fn release_unused(&mut self, used: impl Iterator<Item = (Ipv4Addr, PortRecord)>) {
+        let used: BTreeSet<PortRecord> = used.map(|(_, record)| record).collect();
         self.reserved.retain(|record, _| used.contains(record));
     }
 
@@ -154,26 +152,23 @@ impl HostPorts {
     /// cannot be bound.
     pub fn restore(
         &mut self,
-        endpoints: &BTreeMap<String, EndpointRecord>,
+        used: impl Iterator<Item = (Ipv4Addr, PortRecord)>,
         snapshot: &Snapshot,
     ) -> Vec<String> {
         let mut conflicts = Vec::new();
-        for endpoint in endpoints.values() {
-            for record in &endpoint.ports {
-                if self.reserved.contains_key(record) {
-                    continue;
+        for (container, record) in used {
+            if self.reserved.contains_key(&record) {
+                continue;
+            }
+            match self.bind(&record, container, snapshot) {
+                Ok(reservation) => {
+                    self.reserved.insert(record, reservation);
                 }
-                match self.bind(record, endpoint.address, snapshot) {
-                    Ok(reservation) => {
-                        self.reserved.insert(*record, reservation);
-                    }
-                    Err(error) => conflicts.push(format!(
-                        "the container at {} publishes port {}, but cannot reserve it: {}",
-                        endpoint.address,
-                        record.port(),
-                        describe_bind_error(record, &error, &mut self.owners)
-                    )),
-                }
+                Err(error) => conflicts.push(format!(
+                    "the container at {container} publishes port {}, but cannot reserve it: {}",
+                    record.port(),
+                    describe_bind_error(&record, &error, &mut self.owners)
+                )),
             }
         }
         conflicts

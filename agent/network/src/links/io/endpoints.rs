@@ -1,58 +1,52 @@
-//! Restores the routes, neighbours and settings of Skep's interfaces. The kernel deletes a route together
-//! with its preferred source address, and all routes and neighbours of an interface that goes down. Network
-//! managers delete routes that they do not know.
+//! Creates the veths of containers, and restores their routes, neighbours and settings. The kernel deletes all
+//! routes and neighbours of an interface that goes down. Network managers delete routes that they do not know.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use futures_util::TryStreamExt;
-use ipnet::Ipv4Net;
+use netlink_packet_route::link::{InfoData, InfoVeth};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::LinkUnspec;
-use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
+use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
+use skep_ebpf_loader::GATEWAY_MAC;
 
-use crate::core::constants::MESH_ADDRESS;
-use crate::driver::core::records::{ConnectedEndpoint, mac};
+use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
-use crate::links::core::interfaces::{ENDPOINT_GROUP, Route, Snapshot};
-use crate::links::io::netlink::{LinkError, Links, netlink_error, set_node_sysctls};
-
-/// The placeholder addresses to which the node's own connections to published ports are redirected.
-const MESH_PREFIXES: [Ipv4Net; 2] = [
-    Ipv4Net::new_assert(MESH_ADDRESS, 32),
-    Ipv4Net::new_assert(
-        Ipv4Addr::from_bits(u32::from_be_bytes(PLACEHOLDERS)),
-        PLACEHOLDERS_PREFIX,
-    ),
-];
+use crate::links::core::interfaces::{ENDPOINT_GROUP, Snapshot};
+use crate::links::io::netlink::{LinkError, Links, netlink_error};
+use crate::links::io::node_links::set_node_sysctls;
 
 impl Links {
-    /// Routes the node's own connections to published ports into the interface `host`. These connections get
-    /// `source` as their source address, so they need no NAT.
+    /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up
+    /// with the gateway's MAC address, a route and Skep's interface group. The container end stays down, so
+    /// that Docker can move it.
     ///
     /// # Errors
-    /// When the kernel refuses a change.
-    pub async fn ensure_mesh_routes(
+    /// When the kernel refuses a change. A partly configured pair is removed by the next attempt or by
+    /// [`Links::remove`].
+    pub async fn create_endpoint_veth(
         &self,
-        snapshot: &Snapshot,
-        host: u32,
-        source: Option<Ipv4Addr>,
-    ) -> Result<(), LinkError> {
-        let desired = Route {
-            ifindex: host,
-            source,
-        };
-        for prefix in MESH_PREFIXES {
-            if snapshot.own_routes.get(&prefix) != Some(&desired) {
-                self.add_route(prefix.addr(), prefix.prefix_len(), host, source)
-                    .await?;
-                self.add_neighbour(MESH_ADDRESS.into(), host, &GATEWAY_MAC)
-                    .await?;
-            }
-        }
-        Ok(())
+        host_name: &str,
+        container_name: &str,
+        address: Ipv4Addr,
+        mtu: u32,
+    ) -> Result<u32, LinkError> {
+        self.remove(host_name).await?;
+        self.remove(container_name).await?;
+        let peer = LinkUnspec::new_with_name(container_name)
+            .mtu(mtu)
+            .address(mac(address).to_vec());
+        let pair = LinkMessageBuilder::<LinkVeth>::new(host_name, container_name)
+            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
+            .mtu(mtu)
+            .address(GATEWAY_MAC.to_vec());
+        self.add(host_name, pair.build()).await?;
+        let index = self.index_of(host_name).await?;
+        sysctl::disable_ipv6(host_name)?;
+        self.configure_endpoint(host_name, index, address).await?;
+        Ok(index)
     }
 
     /// Repairs the host end of each veth whose settings differ from what [`Links::create_endpoint_veth`] set
@@ -104,12 +98,7 @@ impl Links {
 
     /// Brings the host end of a veth up, with Skep's interface group, and a route and a neighbour entry for
     /// the container.
-    pub(super) async fn configure_endpoint(
-        &self,
-        name: &str,
-        index: u32,
-        address: Ipv4Addr,
-    ) -> Result<(), LinkError> {
+    async fn configure_endpoint(&self, name: &str, index: u32, address: Ipv4Addr) -> Result<(), LinkError> {
         sysctl::configure_container_facing(name)?;
         let up = LinkUnspec::new_with_index(index).link_group(ENDPOINT_GROUP).up();
         self.set("set up", name, up.build()).await?;

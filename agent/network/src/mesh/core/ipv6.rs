@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::ingress_ipv6::LABEL;
 use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, group_by_cause, protocol_name, protocol_of};
 use crate::core::problems::Problem;
-use crate::driver::core::records::ConnectedEndpoint;
 
 /// A task's endpoint on the ingress network.
 pub struct Backend<'a> {

@@ -14,13 +14,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::Port;
 use crate::core::problems::{Problem, Problems};
-use crate::dns::io::container_sockets;
-use crate::driver::core::records::ConnectedEndpoint;
+use crate::io::namespace;
 use crate::links::core::interfaces::Snapshot;
 use crate::links::io::netlink::Links;
 use crate::mesh::core::ipv6::{Backend, backends, ipv4_only_warnings, ipv6_refused_warning};
+use crate::mesh::io::listeners::ipv4_only_ports;
 
 /// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -112,7 +113,7 @@ impl IngressIpv6 {
         let result = links.set_ingress_ipv6(backend.local, enabled).await;
         *state = result.is_ok().then_some(enabled);
         match result {
-            Err(error) if container_sockets::exists(&backend.local.namespace) => {
+            Err(error) if namespace::is_mounted(&backend.local.namespace) => {
                 let name = &backend.service.service_name;
                 Err(format!(
                     "cannot configure IPv6 in a task of service {name}: {}",
@@ -130,9 +131,9 @@ async fn check_listeners(mut samples: watch::Receiver<SampleTasks>, warnings: wa
         let current = samples.borrow_and_update().clone();
         let mut found = Vec::new();
         for (service, (namespace, ports)) in current {
-            match container_sockets::ipv4_only_ports(&namespace, &ports) {
+            match ipv4_only_ports(&namespace, &ports) {
                 Ok(ports) => found.extend(ipv4_only_warnings(&service, &ports)),
-                Err(_) if !container_sockets::exists(&namespace) => {}
+                Err(_) if !namespace::is_mounted(&namespace) => {}
                 Err(error) => tracing::warn!(service, error = %chain(&error), "cannot list a task's sockets"),
             }
         }

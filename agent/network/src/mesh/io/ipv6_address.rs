@@ -8,7 +8,7 @@ use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 use skep_model::ingress_ipv6::{GATEWAY, SUBNET, derive};
 
 use crate::core::constants::MIN_MTU_V6;
-use crate::driver::core::records::{ConnectedEndpoint, mac};
+use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::io::{namespace, sysctl};
 use crate::links::io::netlink::{LinkError, Links, netlink_error};
 

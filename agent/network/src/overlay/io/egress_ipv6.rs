@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use crate::NetworkError;
-use crate::driver::core::records::{ConnectedEndpoint, mac};
+use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::firewall::io::iptables;
 use crate::io::sysctl;
 use crate::links::core::interfaces::Snapshot;

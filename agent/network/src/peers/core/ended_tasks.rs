@@ -5,7 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::{Assignments, TaskId, TaskState, TaskStatus};
 
-use crate::datapath::core::tables::task_hash;
+use crate::core::name_hash::hash64;
+
+/// Hashes a task's id. The hash decides which task gets a connection to a published port.
+pub fn task_hash(task_id: &str) -> u64 {
+    hash64(task_id)
+}
 
 /// Returns the hashes of this node's ended or unhealthy tasks, or of all its tasks if `is_shutting_down`. A
 /// task is listed until the managers remove it from the assignments. That includes a task that the managers

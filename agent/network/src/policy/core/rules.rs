@@ -16,9 +16,9 @@ use skep_model::{
     policy_rules, v4,
 };
 
+use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::name_hash::hash64;
 use crate::core::ports::protocol_of;
-use crate::driver::core::records::ConnectedEndpoint;
 
 const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
 

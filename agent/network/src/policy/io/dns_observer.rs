@@ -9,7 +9,7 @@ use skep_dns::{Observer, ResolvedName};
 use skep_ebpf_loader::{Datapath, DatapathError, ResolvedAddresses};
 use tokio::sync::broadcast;
 
-use crate::flows::core::summary::DnsEvent;
+use crate::policy::core::dns_event::DnsEvent;
 
 /// How many events are queued for `skep flows`. When the queue is full, the oldest events are lost.
 const EVENT_QUEUE_SIZE: usize = 256;

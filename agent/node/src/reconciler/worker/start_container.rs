@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
 use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
-use skep_network::io::nft;
+use skep_network::firewall::io::nftables;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
 
@@ -164,7 +164,7 @@ impl Worker {
             return;
         }
         let failed = match self.engine.sandbox(container_id).await {
-            Ok(Some(sandbox)) => nft::disable_conntrack(&sandbox)
+            Ok(Some(sandbox)) => nftables::disable_conntrack(&sandbox)
                 .await
                 .err()
                 .map(|error| chain(&error)),

@@ -1,15 +1,22 @@
 //! Tests how the data plane's tables are built.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_ebpf_loader::Protocol;
+use skep_ebpf_loader::{EndpointEntry, LocalEndpoint, Protocol, ServiceEntry, published};
 use skep_model::{
-    IpamConfig, MetricsAssignment, PeerAssignment, Protocol as ModelProtocol, PublishedTask as ModelTask,
-    RowsSpec, ServiceAssignment, SwarmAssignment,
+    EndpointAssignment, IngressMode, IpamConfig, MetricsAssignment, NetworkAssignment, PeerAssignment,
+    PortConfig, Protocol as ModelProtocol, PublishedServiceAssignment, PublishedTask as ModelTask, RowsSpec,
+    ServiceAssignment, SwarmAssignment, TaskState,
 };
 
 use super::*;
+use crate::core::endpoint::ConnectedEndpoint;
+use crate::peers::core::ended_tasks::task_hash;
+use crate::peers::core::health::NodeHealth;
 
 const SELF: u32 = 1;
 
@@ -118,19 +125,34 @@ fn with<T>(
         .iter()
         .map(|local| (local.ifindex.to_string(), local.clone()))
         .collect();
+    let health = NodeHealth {
+        self_index: SELF,
+        alive,
+        ..NodeHealth::default()
+    };
     then(&Inputs {
-        assignments: items,
-        alive: &alive,
-        silent: &BTreeSet::new(),
-        locals: &locals,
+        overlay: OverlayInputs {
+            assignments: items,
+            health: &health,
+            locals: &locals,
+            tunnel_addresses: &BTreeMap::new(),
+            mtu: 1450,
+        },
         uplinks: &[],
         occupied_ports: held,
-        withdrawn: &BTreeMap::new(),
         floating_ip_interfaces: &Placements::new(),
-        tunnel_addresses: &BTreeMap::new(),
-        self_index: SELF,
-        mtu: 1450,
     })
+}
+
+fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
+    inputs.overlay.backends().effective_assignments()
+}
+
+/// Builds the tables and the effective assignments, with `health` in place of that in `inputs`.
+fn build_with_health(inputs: &Inputs<'_>, health: &NodeHealth) -> (BuildOutput, Assignments) {
+    let mut inputs = *inputs;
+    inputs.overlay.health = health;
+    (build(&inputs), effective_assignments(&inputs))
 }
 
 /// Builds the tables as if the nodes had reported the tasks in `withdrawn` as ended.
@@ -144,11 +166,11 @@ fn build_without(
         hashes.entry(node).or_default().insert(task_hash(task));
     }
     with(items, &[], locals, &BTreeSet::new(), |inputs| {
-        let inputs = Inputs {
-            withdrawn: &hashes,
-            ..*inputs
+        let health = NodeHealth {
+            withdrawn: hashes,
+            ..inputs.overlay.health.clone()
         };
-        (build(&inputs), effective_assignments(&inputs))
+        build_with_health(inputs, &health)
     })
 }
 
@@ -208,10 +230,12 @@ fn node_with_agent_down_is_deprioritized() {
         (&[2, 3], &[], &[]),
     ];
     for (marked, silent, hosts) in cases {
-        let silent = &silent.iter().copied().collect();
         let (built, visible) = with(&all, marked, &[], &BTreeSet::new(), |inputs| {
-            let inputs = Inputs { silent, ..*inputs };
-            (build(&inputs), effective_assignments(&inputs))
+            let health = NodeHealth {
+                silent: silent.iter().copied().collect(),
+                ..inputs.overlay.health.clone()
+            };
+            build_with_health(inputs, &health)
         });
         let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
         assert_eq!(built.tables.services[0].backends, expected);

@@ -1,0 +1,59 @@
+//! Installs, checks and removes the nftables table `skep`, and turns off connection tracking in containers.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::access::core::deny_list;
+use crate::dns::core::rate_limit;
+use crate::firewall::core::notrack::NOTRACK_SCRIPT;
+use crate::firewall::core::ruleset::TABLE;
+use crate::firewall::core::samples;
+use crate::io::nft;
+use crate::io::tool_error::ToolError;
+
+/// Replaces Skep's nftables table in one transaction.
+///
+/// # Errors
+/// When nft is missing or refuses the script. The old table then stays in force.
+pub async fn apply(script: &str) -> Result<(), ToolError> {
+    nft::apply("replace table skep", script).await
+}
+
+/// Whether Skep's nftables table exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn exists() -> Result<bool, ToolError> {
+    nft::has_chain("inet", TABLE, "skep_postrouting").await
+}
+
+/// Removes Skep's nftables tables if they exist.
+///
+/// # Errors
+/// When nft is missing or refuses the script.
+pub async fn remove() -> Result<(), ToolError> {
+    let dns_removal = rate_limit::script(&BTreeSet::new());
+    let deny_removal = deny_list::removal_script();
+    let script = format!("{dns_removal}{deny_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    nft::apply("remove table skep", &script).await
+}
+
+/// Turns off connection tracking inside the container whose network namespace is at the path `namespace`.
+///
+/// # Errors
+/// When the namespace is gone, nft is missing, or nft refuses the script.
+pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
+    let operation = "leave a container untracked";
+    nft::apply_inside(Path::new(namespace), operation, NOTRACK_SCRIPT).await
+}
+
+/// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
+///
+/// # Errors
+/// When nft is missing or refuses a rule.
+pub async fn check() -> Result<(), ToolError> {
+    for script in samples::scripts() {
+        nft::run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
+    }
+    Ok(())
+}

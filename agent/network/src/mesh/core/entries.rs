@@ -1,0 +1,131 @@
+//! Builds the data plane's entries for published ports, taking `skep.ingress.mode` into account. Ended tasks
+//! get no connections. Tasks on dead nodes stay in the entries, because the eBPF programs skip dead nodes.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use skep_ebpf_loader::{PublishedEntry, PublishedTask, Tables, published};
+use skep_model::{
+    Address, Assignments, IngressMode, PortConfig, PublishMode, PublishedServiceAssignment, v4, v6,
+};
+
+use crate::access::core::allow_lists;
+use crate::core::ports::{Port, protocol_of};
+use crate::peers::core::ended_tasks::task_hash;
+use crate::peers::core::health::NodeHealth;
+
+#[derive(Debug, Clone, Copy)]
+pub struct MeshInputs<'a> {
+    pub assignments: &'a Assignments,
+    pub health: &'a NodeHealth,
+    /// Ports that another process on this node has bound. The data plane does not serve these ports.
+    pub occupied_ports: &'a BTreeSet<Port>,
+}
+
+/// Adds the published ports to `tables`. Adds a message to `problems` for each port that is left out.
+pub fn add_entries(inputs: &MeshInputs<'_>, tables: &mut Tables, problems: &mut Vec<String>) {
+    for published in inputs.assignments.published.values() {
+        add_published_ports(inputs, published, tables, problems);
+    }
+}
+
+/// Adds the ports of one service. All these ports share one list of tasks and one list of allowed clients.
+fn add_published_ports(
+    inputs: &MeshInputs<'_>,
+    published: &PublishedServiceAssignment,
+    tables: &mut Tables,
+    problems: &mut Vec<String>,
+) {
+    let name = &published.service_name;
+    let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
+        let problem = format!("service {name}: 2^{} rows are too many", published.rows.rows_log2);
+        problems.push(problem);
+        return;
+    };
+    let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
+    // `tasks_v6` is needed only if the service accepts IPv6 clients, but `tasks_v4` is always needed. Even a
+    // port that is published on an IPv6 address needs an IPv4 entry, because the node's own processes connect
+    // over IPv4.
+    let tasks_v6 = published
+        .has_ipv6
+        .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
+    let allowed = allow_lists::networks(&published.allowed);
+    let ports = published.ports.iter();
+    for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
+        let (port, target_port) = match validate_port(port) {
+            Ok(numbers) => numbers,
+            Err(problem) => {
+                problems.push(format!("service {name}: {problem}"));
+                continue;
+            }
+        };
+        if published.floating_ip.is_none() && inputs.occupied_ports.contains(&port) {
+            continue;
+        }
+        let entry = |tasks: &Arc<[PublishedTask]>| PublishedEntry {
+            protocol: port.protocol,
+            published_port: port.number,
+            target_port,
+            seed: published.rows.seed,
+            rows_log2,
+            algorithm: published.rows.algorithm,
+            ingress_vni: published.ingress_vni,
+            flags: flags(published),
+            floating_ip: published.floating_ip.map(|address| address.ip()),
+            allowed: allowed.clone(),
+            tasks: tasks.clone(),
+        };
+        tables.published.push(entry(&tasks_v4));
+        tables.published_v6.extend(tasks_v6.as_ref().map(entry));
+    }
+}
+
+/// Validates a port's configuration, and returns the published port and the target port.
+fn validate_port(port: &PortConfig) -> Result<(Port, u16), String> {
+    let protocol = protocol_of(port.protocol).ok_or_else(|| {
+        format!(
+            "port {} uses a protocol that is not supported",
+            port.published_port
+        )
+    })?;
+    let checked = |port: u32| {
+        let number = u16::try_from(port).ok().filter(|&number| number != 0);
+        number.ok_or_else(|| format!("{port} is not a port number"))
+    };
+    let number = checked(port.published_port)?;
+    Ok((Port { protocol, number }, checked(port.target_port)?))
+}
+
+/// The tasks that get the service's connections. `pick` chooses a task's address of one family.
+fn published_tasks(
+    inputs: &MeshInputs<'_>,
+    published: &PublishedServiceAssignment,
+    pick: impl Fn(&[Address]) -> Option<IpAddr>,
+) -> Arc<[PublishedTask]> {
+    let eligible = published.tasks.iter().filter(|task| {
+        !inputs.health.is_withdrawn(task.node_index, &task.task_id)
+            && (published.mode() != IngressMode::Local || task.node_index == inputs.health.self_index)
+    });
+    let tasks = eligible.filter_map(|task| {
+        Some(PublishedTask {
+            task_hash: task_hash(&task.task_id),
+            address: pick(&task.addresses)?,
+            node: task.node_index,
+            draining: task.draining,
+        })
+    });
+    tasks.collect()
+}
+
+/// The data plane's flags for the service's ports.
+fn flags(service: &PublishedServiceAssignment) -> u32 {
+    let mut flags = match service.mode() {
+        IngressMode::Mesh | IngressMode::Local => 0,
+        IngressMode::Dsr => published::DSR,
+    };
+    if service.client_affinity {
+        flags |= published::BY_CLIENT;
+    }
+    flags
+}

@@ -1,0 +1,100 @@
+//! Decides which tasks get new connections through a virtual IP, DNS or the gateway.
+//!
+//! A *backend* is a task that runs, is not draining, and is on a live node. A task on this node must also be
+//! connected to its network. A service without backends falls back on its tasks on *silent* nodes: nodes
+//! whose agent is down but whose kernel still responds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_model::{Assignments, EndpointAssignment, v4};
+
+use crate::core::endpoint::Endpoints;
+use crate::peers::core::health::NodeHealth;
+
+/// The facts from which backends are chosen.
+#[derive(Debug, Clone, Copy)]
+pub struct Backends<'a> {
+    pub assignments: &'a Assignments,
+    pub health: &'a NodeHealth,
+    pub locals: &'a Endpoints,
+}
+
+impl<'a> Backends<'a> {
+    /// The addresses of the tasks that can be reached, by the ids of their service and network.
+    pub fn addresses(&self) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
+        let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+        let endpoints = self.assignments.endpoints.values();
+        let is_chosen = self.backend_filter();
+        for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
+            let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
+            let addresses = endpoint.addresses.iter().map(|address| address.ip());
+            backends.entry(key).or_default().extend(addresses);
+        }
+        backends
+    }
+
+    /// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new
+    /// connections are marked as draining.
+    pub fn effective_assignments(&self) -> Assignments {
+        let mut assignments = self.assignments.clone();
+        let is_chosen = self.backend_filter();
+        for endpoint in assignments.endpoints.values_mut() {
+            // Ignore whether the managers mark a standalone container on this node as draining. This node's own
+            // state is more recent than theirs.
+            if self.assignments.attachments.contains_key(endpoint.id.as_str()) {
+                endpoint.draining = false;
+            }
+            endpoint.draining = !is_chosen(endpoint);
+            endpoint.resolves_early = endpoint.resolves_early && self.is_reachable(endpoint);
+        }
+        for on_host in assignments
+            .exposed
+            .values_mut()
+            .filter_map(|service| service.on_host.as_mut())
+        {
+            let tasks = &mut on_host.tasks;
+            tasks.retain(|task| {
+                self.health.is_alive(task.node_index)
+                    && !self.health.is_withdrawn(task.node_index, &task.task_id)
+            });
+        }
+        assignments
+    }
+
+    /// Returns a predicate that accepts the endpoints that get new connections. Normally only reachable
+    /// endpoints qualify. If a service has no reachable endpoint on a network, its endpoints on nodes whose
+    /// agent is down also qualify.
+    fn backend_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
+        let is_preferred = |endpoint: &EndpointAssignment| !endpoint.draining && self.is_reachable(endpoint);
+        // `served` lists the services that have a reachable endpoint. It is filled only while some node's
+        // agent is down.
+        let endpoints = self.assignments.endpoints.values();
+        let preferred = endpoints.filter(|endpoint| !self.health.silent.is_empty() && is_preferred(endpoint));
+        let served: BTreeSet<(&str, &str)> = preferred
+            .filter(|endpoint| !endpoint.service_id.is_empty())
+            .map(|endpoint| (endpoint.network_id.as_str(), endpoint.service_id.as_str()))
+            .collect();
+        move |endpoint| {
+            let is_fallback = self.health.silent.contains(&endpoint.node_index)
+                && !endpoint.draining
+                && !self.health.is_withdrawn(endpoint.node_index, &endpoint.id)
+                && !served.contains(&(endpoint.network_id.as_str(), endpoint.service_id.as_str()));
+            is_fallback || is_preferred(endpoint)
+        }
+    }
+
+    /// Whether the endpoint can currently accept connections, as far as this node knows.
+    fn is_reachable(&self, endpoint: &EndpointAssignment) -> bool {
+        if self.health.is_withdrawn(endpoint.node_index, &endpoint.id) {
+            return false;
+        }
+        if endpoint.node_index != self.health.self_index {
+            return self.health.is_alive(endpoint.node_index);
+        }
+        let address = v4(&endpoint.addresses);
+        self.locals
+            .values()
+            .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
+    }
+}

@@ -1,0 +1,30 @@
+//! What the probes know about other nodes and their tasks. This is newer than the assignments, and needs no
+//! manager.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::peers::core::ended_tasks::task_hash;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeHealth {
+    pub self_index: u32,
+    /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as
+    /// alive.
+    pub alive: BTreeMap<u32, bool>,
+    /// Nodes whose agent does not respond to probes, but whose kernel still does.
+    pub silent: BTreeSet<u32>,
+    /// The hashes of the tasks that each node reports as ended, by node index. The assignments may still list
+    /// these tasks.
+    pub withdrawn: BTreeMap<u32, BTreeSet<u64>>,
+}
+
+impl NodeHealth {
+    pub fn is_alive(&self, node: u32) -> bool {
+        node == self.self_index || self.alive.get(&node).copied().unwrap_or(true)
+    }
+
+    pub fn is_withdrawn(&self, node: u32, task_id: &str) -> bool {
+        let hashes = self.withdrawn.get(&node);
+        hashes.is_some_and(|hashes| hashes.contains(&task_hash(task_id)))
+    }
+}
