@@ -2,3 +2,4 @@
 //! kernel.
 
 pub(crate) mod core;
+pub(crate) mod io;

@@ -7,8 +7,7 @@
 //! it. That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
 //! [`io::provider`] also moves the address through the provider's API.
 //!
-//! - [`core`]: pure functions that plan address changes, build and schedule ARP packets, and list ended
-//!   tasks;
+//! - [`core`]: pure functions that plan address changes, and build and schedule ARP packets;
 //! - [`io`]: raw sockets, rtnetlink, the cloud provider's hook, and the reaction to probe results.
 
 pub mod core;

@@ -4,45 +4,83 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use skep_ebpf_loader::Datapath;
+use skep_ebpf_loader::{Datapath, FlowTables};
 use skep_failover::{Probe, ProbeConfig};
 use skep_host::error_format::chain;
 use skep_host::io::process_memory;
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::access::io::deny_list::DenyListWriter;
+use crate::access::io::deny_list::{BanMaps, BanTable};
 use crate::connectivity::io::tester;
 use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
+use crate::datapath::io::maps::DataPlane;
+use crate::datapath::io::queries::Queries;
+use crate::dns::io::host_settings;
 use crate::dns::io::resolvers::Resolvers;
-use crate::dns::io::{host_settings, zone_server};
+use crate::dns::io::zone_server::ZoneServer;
+use crate::driver::io::local_networks::LocalNetworks;
 use crate::driver::io::state::DataPlaneHandle;
-use crate::driver::io::{bridge_classifier, ipv6_default_route};
+use crate::driver::io::{bridge_classifier, ipv6_default_route, socket as driver_socket};
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
+use crate::firewall::io::nftables::Firewall;
 use crate::firewall::io::watcher;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
-use crate::floating_ip::io::dsr_check::{self, DsrStatus};
 use crate::floating_ip::io::failover_actions::NodeSink;
 use crate::floating_ip::io::provider_hook::Hook;
 use crate::floating_ip::io::raw_socket::RawSocket;
-use crate::floating_ip::io::{provider, router_check};
-use crate::gateway::core::stats::GatewayStats;
-use crate::gateway::io::socket;
+use crate::floating_ip::io::{dsr_check, provider, router_check};
+use crate::flows::io::cleanup;
+use crate::flows::io::monitor::FlowMonitor;
+use crate::gateway::io::socket as gateway_socket;
 use crate::io::namespace::Namespace;
 use crate::io::sysctl;
 use crate::links::core::interfaces::{TUNNEL_NAME, overlay_mtu};
 use crate::links::io::netlink::Links;
+use crate::links::io::node_interfaces::NodeInterfaces;
+use crate::mesh::io::flow_announcer;
 use crate::mesh::io::ipv6::IngressIpv6;
 use crate::mesh::io::port_reservation::PortGuards;
+use crate::network::{NetworkReports, ProbeHandle, ReconcilerHandle, TunnelHandle};
 use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::policy::io::dns_observer::DnsObserver;
-use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
-use crate::{DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE};
+use crate::reconciler::io::channels::{Sinks, Sources};
+use crate::reconciler::io::node::{Features, NetworkReconciler};
+use crate::reconciler::io::runner::{Reports, Runner};
+use crate::reconciler::io::values::Values;
+use crate::{DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError};
+
+/// The capacity of the network reconciler's request queues. When a queue is full, each sender waits until its
+/// own deadline.
+const REQUEST_QUEUE_SIZE: usize = 64;
+
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from
+/// `run_dir`, or else `state_dir`.
+///
+/// # Errors
+/// When the socket or the driver's records cannot be made.
+pub async fn serve_driver(
+    state_dir: &Path,
+    run_dir: &Path,
+    plugin_dir: &Path,
+) -> Result<Driver, NetworkError> {
+    let driver = Driver::open(state_dir, run_dir).await?;
+    driver_socket::serve(plugin_dir, driver.clone())?;
+    Ok(driver)
+}
+
+/// Removes the driver's socket when the agent ends. The Engine then finds no driver until the next agent
+/// starts.
+///
+/// # Errors
+/// When the socket's file cannot be removed.
+pub fn remove_driver_socket(plugin_dir: &Path) -> Result<(), NetworkError> {
+    Ok(driver_socket::remove(plugin_dir)?)
+}
 
 /// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
 ///
@@ -53,6 +91,74 @@ pub async fn start(
     driver: Driver,
     desired: watch::Receiver<DesiredNetworkState>,
 ) -> Result<Network, NetworkError> {
+    let (namespace, interfaces) = create_interfaces(&config, &driver).await?;
+    let mut data_plane = DataPlane::open(&config, interfaces.indexes())?;
+    process_memory::trim();
+    let flows = Arc::new(data_plane.datapath().flow_tables()?);
+    ipv6_default_route::resume(driver.connected_endpoints()).await;
+    let values = Values::new(
+        driver.links().snapshot().await?,
+        interfaces.indexes(),
+        interfaces.mtu(),
+    );
+    let mut startup = Startup {
+        config: config.clone(),
+        driver: driver.clone(),
+        desired: desired.clone(),
+        sinks: Sinks::new(interfaces.mtu(), host_settings::upstreams()?),
+        reports: Reports::default(),
+        helpers: Vec::new(),
+    };
+    let dns_observer = Arc::new(DnsObserver::new(data_plane.datapath().resolved_addresses()?));
+    let dns = skep_dns::Server::start(
+        (RESOLVER, DNS_PORT).into(),
+        startup.sinks.dns.subscribe(),
+        startup.sinks.name_servers.subscribe(),
+        Some(dns_observer.clone()),
+    )?;
+    let probes = startup.start_probes(data_plane.datapath())?;
+    let tunnel = startup.start_tunnel(namespace, &probes.probe);
+    let reports = startup.start_reporters(&probes.probe, &tunnel);
+    let features = Features {
+        interfaces,
+        data_plane,
+        port_guards: PortGuards::default(),
+        ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
+        egress_ipv6: EgressIpv6::default(),
+        ban_maps: BanMaps::default(),
+        ban_table: BanTable::default(),
+        resolvers: Resolvers::new(dns.handle()),
+        zones: ZoneServer::new(config.identity.clone()),
+        firewall: Firewall::default(),
+    };
+    let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;
+    let flow_monitor = FlowMonitor::new(
+        reconciler.queries.clone(),
+        dns_observer,
+        desired.clone(),
+        driver.connected_endpoints(),
+    );
+    Ok(Network {
+        local_networks: LocalNetworks::new(config.engine, driver.clone(), desired.clone()),
+        driver,
+        desired,
+        reports,
+        reconciler,
+        flows,
+        flow_monitor: Arc::new(flow_monitor),
+        dns_counts: dns.counts(),
+        dns: Mutex::new(Some(dns)),
+        probes,
+        tunnel,
+        helpers: Mutex::new(helpers),
+    })
+}
+
+/// Creates the node's own interfaces, and the namespace of encrypted networks.
+async fn create_interfaces(
+    config: &NetworkConfig,
+    driver: &Driver,
+) -> Result<(Arc<Namespace>, NodeInterfaces), NetworkError> {
     let address = config.data_path_address;
     let snapshot = driver.links().snapshot().await?;
     let underlay = snapshot
@@ -64,138 +170,11 @@ pub async fn start(
     if let Err(error) = sysctl::enlarge_neighbour_tables() {
         tracing::warn!(error = %chain(&error), "cannot enlarge the kernel's neighbour tables");
     }
-    let namespace = open_namespace(&config, &driver).await?;
-    let links = driver
-        .links()
-        .ensure_node_links(&namespace, config.data_path_port, mtu)
-        .await?;
-    let datapath = block_in_place(|| Datapath::open(datapath_config(&config, links), config.hook))?;
-    process_memory::trim();
-    let flows = Arc::new(datapath.flow_tables()?);
-    let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
-
-    ipv6_default_route::resume(driver.connected_endpoints()).await;
-    let upstreams = host_settings::upstreams()?;
-    let (sinks, reports) = Sinks::new(mtu, upstreams);
-    let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
-    let dns = skep_dns::Server::start(
-        (RESOLVER, DNS_PORT).into(),
-        sinks.dns.subscribe(),
-        sinks.name_servers.subscribe(),
-        Some(dns_observer.clone()),
-    )?;
-    let probes = start_probes(&config, &desired, &datapath, &sinks)?;
-    let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &probes.probe);
-    let (report, connectivity) = watch::channel(Arc::default());
-    let tests = tester::run(tester::Setup {
-        self_index: config.self_index,
-        is_new: config.is_new,
-        address,
-        data_path_port: config.data_path_port,
-        desired: desired.clone(),
-        probe_faults: probes.probe.path_faults.clone(),
-        tunnel: tunnel.state.clone(),
-        mtu: sinks.mtu.subscribe(),
-        namespace: namespace.clone(),
-        report,
-    });
-    let (status_sender, firewall_status) = watch::channel(watcher::FirewallStatus::default());
-    let (apply, apply_requests) = mpsc::channel(REQUEST_QUEUE_SIZE);
-    let (request_sender, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
-    let sources = Sources {
-        desired: desired.clone(),
-        alive: probes.probe.alive.clone(),
-        silent: probes.probe.silent.clone(),
-        withdrawn: probes.probe.withdrawn.clone(),
-        floating_ip_problems: probes.provider_problems,
-        tunnel: tunnel.state.clone(),
-        locals: driver.connected_endpoints(),
-        link_changes: Links::watch()?,
-        firewall_status,
-        apply_requests,
-        requests: request_receiver,
-    };
-    let engine = config.engine.clone();
-    let run_dir = config.run_dir.clone();
-    let (counters_sender, gateway_counters) = watch::channel(GatewayStats::default());
-    let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
-    let bridges = bridge_classifier::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
-    let keys = KeyFile::new(&config.state_dir);
-    let zones = zone_server::ZoneServer::new(config.identity.clone());
-    let resolvers = Resolvers::new(dns.handle());
-    let resolver_statuses = resolvers.statuses();
-    let reconciler = NetworkReconciler {
-        namespace: namespace.clone(),
-        config,
-        driver: driver.clone(),
-        datapath,
-        flows: flows.clone(),
-        flow_pressure: watch::Sender::default(),
-        routes,
-        routes_problem: watch::Sender::default(),
-        alive: Arc::default(),
-        links,
-        sources,
-        sinks,
-        port_guards: PortGuards::default(),
-        deny_list: DenyListWriter::default(),
-        egress_ipv6: EgressIpv6::default(),
-        ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
-        zones,
-        resolvers,
-        firewall: String::new(),
-        underlay: Ok(()),
-        has_synced: false,
-        full_check_due: false,
-    };
-    let reconciler = tokio::spawn(reconciler.run());
-    driver.set_data_plane(Some(DataPlaneHandle {
-        desired: desired.clone(),
-        apply,
-        resolvers: resolver_statuses,
-        mtu: reports.mtu.clone(),
-        tunnel: tunnel.state.clone(),
-    }));
-    let mut helpers = probes.helpers;
-    helpers.extend([
-        spawn_helper(watcher::run(status_sender)),
-        spawn_helper(tests),
-        spawn_helper(gateway),
-        spawn_helper(bridges),
-        tunnel.task,
-    ]);
-    Ok(Network {
-        driver,
-        engine,
-        desired,
-        reports,
-        reconciler_requests: request_sender,
-        flows,
-        dns_counts: dns.counts(),
-        dns_observer,
-        dns: Mutex::new(Some(dns)),
-        probe: probes.probe,
-        address_reconciler: Mutex::new(Some(probes.address_reconciler)),
-        provider: probes.provider,
-        spoof_test: probes.spoof_test,
-        connectivity,
-        gateway_counters,
-        tunnel: tunnel.state,
-        key_rotations: tunnel.key_rotations,
-        namespace,
-        run_dir,
-        keys,
-        reconciler,
-        helpers: Mutex::new(helpers),
-        flow_subscribers: Mutex::default(),
-        local_network_lock: Mutex::new(()),
-        is_leaving: AtomicBool::new(false),
-    })
-}
-
-/// Spawns a task that is aborted when its handle is dropped.
-fn spawn_helper(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(task))
+    let namespace = open_namespace(config, driver).await?;
+    let data_path = SocketAddr::new(address, config.data_path_port);
+    let interfaces =
+        NodeInterfaces::create(driver.links().clone(), namespace.clone(), data_path, mtu).await?;
+    Ok((namespace, interfaces))
 }
 
 /// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace
@@ -209,113 +188,208 @@ async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<N
     Ok(Arc::new(namespace))
 }
 
-/// The liveness probes, and the tasks that react to their results.
-struct ProbeTasks {
-    probe: Probe,
-    address_reconciler: AddressReconciler,
-    provider: Option<watch::Receiver<provider::Statuses>>,
-    provider_problems: watch::Receiver<Vec<String>>,
-    spoof_test: watch::Receiver<DsrStatus>,
-    helpers: Vec<AbortOnDropHandle<()>>,
+/// What the network's tasks are connected to while they are started.
+struct Startup {
+    config: NetworkConfig,
+    driver: Driver,
+    desired: watch::Receiver<DesiredNetworkState>,
+    sinks: Sinks,
+    reports: Reports,
+    helpers: Helpers,
 }
 
-fn start_probes(
-    config: &NetworkConfig,
-    desired: &watch::Receiver<DesiredNetworkState>,
-    datapath: &Datapath,
-    sinks: &Sinks,
-) -> Result<ProbeTasks, NetworkError> {
-    let probe_config = ProbeConfig {
-        bind: SocketAddr::new(config.data_path_address, skep_failover::DEFAULT_PORT),
-        self_index: config.self_index,
-    };
-    let (error_sender, errors) = mpsc::channel(REQUEST_QUEUE_SIZE);
-    let (routers_sender, routers) = watch::channel(Arc::default());
-    let sink = NodeSink {
-        liveness: datapath.liveness()?,
-        socket: RawSocket::sender()?,
-        local_ingress: sinks.local_ingress.subscribe(),
-        routers,
-        errors: error_sender,
-        announced: BTreeMap::new(),
-        leases: watch::Sender::default(),
-        dead: BTreeSet::new(),
-    };
-    let leases = sink.leases.subscribe();
-    let probe = skep_failover::start(probe_config, sinks.probe_input.subscribe(), Box::new(sink))?;
-    let (dsr_sender, dsr_status) = watch::channel(DsrStatus::default());
-    let dsr_task = dsr_check::run(dsr_check::Setup {
-        self_index: config.self_index,
-        desired: desired.clone(),
-        alive: probe.alive.clone(),
-        rtt: probe.rtt.clone(),
-        status: dsr_sender,
-        received: datapath.foreign_packets()?,
-    });
-    let router = router_check::run(sinks.local_ingress.subscribe(), routers_sender);
-    let address_sources = address_reconciler::Sources {
-        local_ingress: sinks.local_ingress.subscribe(),
-        lease_statuses: probe.lease_statuses.clone(),
-        alive: probe.alive.clone(),
-        rtt: probe.rtt.clone(),
-        errors,
-    };
-    let mut helpers = vec![spawn_helper(dsr_task), spawn_helper(router)];
-    let outputs = provider::Outputs::default();
-    let provider_problems = outputs.problems.subscribe();
-    let mut statuses = None;
-    if let Some(path) = &config.ingress_hook {
-        statuses = Some(outputs.statuses.subscribe());
-        let reconcile = provider::run(Arc::new(Hook(path.clone())), leases, outputs);
-        helpers.push(spawn_helper(reconcile));
+/// Tasks that are aborted when their handles are dropped.
+type Helpers = Vec<AbortOnDropHandle<()>>;
+
+impl Startup {
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.helpers.push(AbortOnDropHandle::new(tokio::spawn(task)));
     }
-    Ok(ProbeTasks {
-        address_reconciler: AddressReconciler::start(
-            config.self_index,
-            address_sources,
-            datapath.liveness()?,
-        )?,
-        provider: statuses,
-        provider_problems,
-        probe,
-        spoof_test: dsr_status,
-        helpers,
-    })
-}
 
-/// The task that manages the WireGuard devices, with its channels.
-struct TunnelTask {
-    state: watch::Receiver<tunnel::State>,
-    key_rotations: mpsc::Sender<tunnel::RotationRequest>,
-    task: AbortOnDropHandle<()>,
-}
+    /// Spawns a task that publishes a value, and returns the value's channel.
+    fn spawn_with<T: Default, F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        task: impl FnOnce(&Self, watch::Sender<T>) -> F,
+    ) -> watch::Receiver<T> {
+        let (sender, receiver) = watch::channel(T::default());
+        self.spawn(task(self, sender));
+        receiver
+    }
 
-fn start_tunnel(
-    config: &NetworkConfig,
-    namespace: &Arc<Namespace>,
-    desired: &watch::Receiver<DesiredNetworkState>,
-    sinks: &Sinks,
-    probe: &Probe,
-) -> TunnelTask {
-    let (sender, state) = watch::channel(tunnel::State::default());
-    let (key_rotations, rotation_requests) = mpsc::channel(1);
-    let work = tunnel::run(tunnel::Setup {
-        self_index: config.self_index,
-        context: devices::DeviceContext {
-            namespace: namespace.clone(),
-            run_dir: config.run_dir.clone(),
-            address: config.data_path_address,
-        },
-        keys: KeyFile::new(&config.state_dir),
-        desired: desired.clone(),
-        mtu: sinks.mtu.subscribe(),
-        alive: probe.alive.clone(),
-        state: sender,
-        key_rotations: rotation_requests,
-    });
-    TunnelTask {
-        state,
-        key_rotations,
-        task: spawn_helper(work),
+    /// Starts the liveness probes, and the tasks that move floating IPs.
+    fn start_probes(&mut self, datapath: &Datapath) -> Result<ProbeHandle, NetworkError> {
+        let self_index = self.config.self_index;
+        let probe_config = ProbeConfig {
+            bind: SocketAddr::new(self.config.data_path_address, skep_failover::DEFAULT_PORT),
+            self_index,
+        };
+        let local_ingress = self.sinks.local_ingress.subscribe();
+        let (error_sender, errors) = mpsc::channel(REQUEST_QUEUE_SIZE);
+        let (routers_sender, routers) = watch::channel(Arc::default());
+        let sink = NodeSink {
+            liveness: datapath.liveness()?,
+            socket: RawSocket::sender()?,
+            local_ingress: local_ingress.clone(),
+            routers,
+            errors: error_sender,
+            announced: BTreeMap::new(),
+            leases: watch::Sender::default(),
+            dead: BTreeSet::new(),
+        };
+        let leases = sink.leases.subscribe();
+        let probe = skep_failover::start(probe_config, self.sinks.probe_input.subscribe(), Box::new(sink))?;
+        let received = datapath.foreign_packets()?;
+        let spoof_test = self.spawn_with(|this, status| {
+            dsr_check::run(dsr_check::Setup {
+                self_index,
+                desired: this.desired.clone(),
+                alive: probe.alive.clone(),
+                rtt: probe.rtt.clone(),
+                status,
+                received,
+            })
+        });
+        self.spawn(router_check::run(local_ingress.clone(), routers_sender));
+        let outputs = provider::Outputs::default();
+        let provider_problems = outputs.problems.subscribe();
+        let mut statuses = None;
+        if let Some(path) = self.config.ingress_hook.clone() {
+            statuses = Some(outputs.statuses.subscribe());
+            self.spawn(provider::run(Arc::new(Hook(path)), leases, outputs));
+        }
+        let address_sources = address_reconciler::Sources {
+            local_ingress,
+            lease_statuses: probe.lease_statuses.clone(),
+            alive: probe.alive.clone(),
+            rtt: probe.rtt.clone(),
+            errors,
+        };
+        let addresses = AddressReconciler::start(self_index, address_sources, datapath.liveness()?)?;
+        Ok(ProbeHandle {
+            probe,
+            address_reconciler: Mutex::new(Some(addresses)),
+            provider: statuses,
+            provider_problems,
+            spoof_test,
+        })
+    }
+
+    fn start_tunnel(&mut self, namespace: Arc<Namespace>, probe: &Probe) -> TunnelHandle {
+        let run_dir = self.config.run_dir.clone();
+        let keys = KeyFile::new(&self.config.state_dir);
+        let (key_rotations, rotation_requests) = mpsc::channel(1);
+        let state = self.spawn_with(|this, state| {
+            tunnel::run(tunnel::Setup {
+                self_index: this.config.self_index,
+                context: devices::DeviceContext {
+                    namespace: namespace.clone(),
+                    run_dir: run_dir.clone(),
+                    address: this.config.data_path_address,
+                },
+                keys: keys.clone(),
+                desired: this.desired.clone(),
+                mtu: this.sinks.mtu.subscribe(),
+                alive: probe.alive.clone(),
+                state,
+                key_rotations: rotation_requests,
+            })
+        });
+        TunnelHandle {
+            state,
+            key_rotations,
+            namespace,
+            run_dir,
+            keys,
+        }
+    }
+
+    /// Starts the connectivity tests and the gateway's socket, and collects the channels of all reports.
+    fn start_reporters(&mut self, probe: &Probe, tunnel: &TunnelHandle) -> NetworkReports {
+        let connectivity = self.spawn_with(|this, report| {
+            tester::run(tester::Setup {
+                self_index: this.config.self_index,
+                is_new: this.config.is_new,
+                address: this.config.data_path_address,
+                data_path_port: this.config.data_path_port,
+                desired: this.desired.clone(),
+                probe_faults: probe.path_faults.clone(),
+                tunnel: tunnel.state.clone(),
+                mtu: this.sinks.mtu.subscribe(),
+                namespace: tunnel.namespace.clone(),
+                report,
+            })
+        });
+        let gateway_counters = self.spawn_with(|this, counters| {
+            gateway_socket::run(
+                this.config.gateway.clone(),
+                this.sinks.gateway.subscribe(),
+                counters,
+            )
+        });
+        NetworkReports {
+            applied: self.reports.applied.subscribe(),
+            problems: self.reports.problems.subscribe(),
+            outage: self.reports.outage.subscribe(),
+            local_ingress: self.sinks.local_ingress.subscribe(),
+            mtu: self.sinks.mtu.subscribe(),
+            other_addresses: self.sinks.other_addresses.subscribe(),
+            connectivity,
+            gateway_counters,
+        }
+    }
+
+    /// Starts the reconciler and the tasks that work beside its steps, and connects the driver to it.
+    fn start_reconciler(
+        mut self,
+        features: Features,
+        values: Values,
+        flows: &Arc<FlowTables>,
+        probes: &ProbeHandle,
+        tunnel: &TunnelHandle,
+    ) -> Result<(ReconcilerHandle, Helpers), NetworkError> {
+        let (apply, apply_requests) = mpsc::channel(REQUEST_QUEUE_SIZE);
+        let runner = Runner::new(Links::watch()?, apply_requests, self.reports.clone());
+        let (requests, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
+        let (queries, query_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
+        self.spawn(features.ban_table.clone().maintain());
+        let bridges = self.sinks.bridges.subscribe();
+        self.spawn(bridge_classifier::run(
+            self.config.engine.clone(),
+            self.driver.clone(),
+            bridges,
+        ));
+        let routes = features.data_plane.flow_routes();
+        let sources = Sources {
+            desired: self.desired.clone(),
+            alive: probes.probe.alive.clone(),
+            silent: probes.probe.silent.clone(),
+            withdrawn: probes.probe.withdrawn.clone(),
+            tunnel: tunnel.state.clone(),
+            locals: self.driver.connected_endpoints(),
+            firewall: self.spawn_with(|_, status| watcher::run(status)),
+            ban_table: features.ban_table.status(),
+            floating_ip_problems: probes.provider_problems.clone(),
+            flow_problems: [
+                self.spawn_with(|_, warning| cleanup::collect(flows.clone(), warning)),
+                self.spawn_with(|_, problem| flow_announcer::maintain(routes, problem)),
+            ],
+            queries: query_receiver,
+            requests: request_receiver,
+        };
+        self.driver.set_data_plane(Some(DataPlaneHandle {
+            desired: self.desired,
+            apply,
+            resolvers: features.resolvers.statuses(),
+            mtu: self.sinks.mtu.subscribe(),
+            tunnel: tunnel.state.clone(),
+        }));
+        let reconciler =
+            NetworkReconciler::new(self.config, self.driver, sources, self.sinks, values, features);
+        let handle = ReconcilerHandle {
+            requests,
+            queries: Queries(queries),
+            task: tokio::spawn(reconciler.run_until_stopped(runner)),
+        };
+        Ok((handle, self.helpers))
     }
 }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use skep_common::FileError;
 use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
-use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::Datapath;
 
 use crate::core::constants::NAMESPACE_FILE;
+use crate::driver::io::local_networks::remove_local_networks;
 use crate::encryption::io::devices;
 use crate::encryption::io::key_file::KeyFile;
 use crate::firewall::io::{firewalld, iptables, nftables};
@@ -51,29 +51,6 @@ impl NetworkCleanup {
         errors.extend(KeyFile::new(&self.state_dir).remove().err().map(Into::into));
         errors
     }
-}
-
-/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names
-/// and subnets.
-///
-/// # Errors
-/// The last error that occurred. The other networks are still removed.
-pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(), LocalNetworkError> {
-    let mut result = Ok(());
-    for network in engine.local_networks().await? {
-        let removed = engine
-            .force_remove_network(&network.engine_id, &network.name)
-            .await;
-        result = removed.and(result);
-    }
-    for (engine_id, network_id) in driver.external_networks().await {
-        match engine.force_remove_network(&engine_id, &network_id).await {
-            Ok(()) => driver.unregister_network(&engine_id).await,
-            Err(error) => result = Err(error),
-        }
-    }
-    engine.remove_own_gwbridge().await?;
-    result
 }
 
 /// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and

@@ -3,6 +3,7 @@
 //! and that a leaving node cleans up.
 
 mod encrypted;
+mod failed_step;
 mod fixture;
 mod floating_ip;
 mod flow_eviction;
@@ -98,6 +99,10 @@ fn main() -> ExitCode {
             gate(
                 "docker_run_publishes_on_an_overlay",
                 docker_run_publishes_on_an_overlay,
+            ),
+            gate(
+                "failed_step_leaves_no_other_step_stale",
+                failed_step::failed_step_leaves_no_other_step_stale,
             ),
             gate("endpoints_outlive_the_agent", endpoints_outlive_the_agent),
             gate(

@@ -150,6 +150,13 @@ async fn handle_command(
             network.floating_ip_owners().borrow().values().next()
         )),
         ["alive"] => Ok(format!("alive: {:?}", network.alive().borrow())),
+        ["applied"] => Ok((*network.applied().borrow() == sender.borrow().index).to_string()),
+        // Adds an item without waiting until it is applied.
+        ["send", item @ ..] => {
+            insert(item, items)?;
+            send(sender, items);
+            Ok("ok".to_string())
+        }
         ["remove", key] => {
             remove(key, items).context("no such item")?;
             apply(network, sender, items).await
@@ -180,17 +187,23 @@ fn remove(key: &str, items: &mut Assignments) -> Option<()> {
     }
 }
 
-async fn apply(
-    network: &Network,
-    sender: &watch::Sender<DesiredNetworkState>,
-    items: &Assignments,
-) -> Result<String> {
+/// Gives the network these assignments, and returns their index.
+fn send(sender: &watch::Sender<DesiredNetworkState>, items: &Assignments) -> u64 {
     let index = sender.borrow().index + 1;
     sender.send_replace(DesiredNetworkState {
         assignments: Arc::new(items.clone()),
         index,
         ..DesiredNetworkState::default()
     });
+    index
+}
+
+async fn apply(
+    network: &Network,
+    sender: &watch::Sender<DesiredNetworkState>,
+    items: &Assignments,
+) -> Result<String> {
+    let index = send(sender, items);
     let mut applied = network.applied();
     let waited = tokio::time::timeout(super::DEFAULT_TIMEOUT, applied.wait_for(|&at| at >= index)).await;
     if waited.is_err() {

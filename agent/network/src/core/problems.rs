@@ -54,7 +54,7 @@ impl From<String> for Problem {
     }
 }
 
-/// The problems that were found during one update of the node's network.
+/// A list of problems, such as those that one step of the reconciler has found.
 #[derive(Debug, Default)]
 pub struct Problems(Vec<Problem>);
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod endpoints;
 pub mod netlink;
+pub(crate) mod node_interfaces;
 pub(crate) mod node_links;
 pub(crate) mod parse;

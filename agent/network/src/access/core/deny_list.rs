@@ -92,6 +92,11 @@ impl DenyTable {
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
+
+    /// The text of the chains that decide which packets are checked against the bans.
+    pub fn chains(&self) -> &str {
+        &self.chains
+    }
 }
 
 /// The contents of the firewall table in the kernel.

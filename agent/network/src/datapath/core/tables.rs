@@ -1,9 +1,9 @@
 //! Combines the entries of all features into the data plane's tables.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_loader::{Tables, UplinkEntry};
+use skep_ebpf_loader::{GwbridgeEntry, Tables};
 use skep_model::Assignments;
 
 use crate::access::core::{allow_lists, deny_list};
@@ -11,18 +11,23 @@ use crate::core::constants::RESOLVER;
 use crate::core::ports::Port;
 use crate::encryption::core::tunnel::is_mesh_encrypted;
 use crate::floating_ip::core::placement::{self, Placements};
+use crate::links::core::uplinks::Uplinks;
 use crate::mesh::core::entries::{self as mesh, MeshInputs};
 use crate::overlay::core::entries::{self as overlay, OverlayInputs};
+use crate::peers::core::peer_addresses;
 use crate::policy::core::rules;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     pub overlay: OverlayInputs<'a>,
-    pub uplinks: &'a [UplinkEntry],
+    pub uplinks: &'a Uplinks,
     /// See [`MeshInputs::occupied_ports`].
     pub occupied_ports: &'a BTreeSet<Port>,
     /// For each floating IP, this node's interface for that address.
     pub floating_ip_interfaces: &'a Placements,
+    pub gwbridge: Option<&'a GwbridgeEntry>,
+    /// See [`crate::NetworkConfig::data_path_address`].
+    pub data_path_address: IpAddr,
 }
 
 /// The data plane's tables, and a message for each network or port that had to be left out.
@@ -41,7 +46,9 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     } = inputs.overlay;
     let mut problems = Vec::new();
     let mut tables = Tables {
-        uplinks: inputs.uplinks.to_vec(),
+        uplinks: inputs.uplinks.entries.clone(),
+        other_addresses: inputs.uplinks.other_addresses.clone(),
+        gwbridge: inputs.gwbridge.cloned(),
         ingress: placement::entries(inputs.floating_ip_interfaces),
         mesh_encrypted: is_mesh_encrypted(assignments),
         metrics_port: metrics_port(assignments),
@@ -49,6 +56,12 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
         ..Tables::default()
     };
     overlay::add_entries(&inputs.overlay, &mut tables, &mut problems);
+    peer_addresses::add_nat_addresses(
+        &mut tables,
+        assignments,
+        health.self_index,
+        inputs.data_path_address,
+    );
     let ports = MeshInputs {
         assignments,
         health,

@@ -23,6 +23,7 @@ use skep_model::{
 };
 
 use crate::core::constants::DNS_PORT;
+use crate::core::endpoint::Endpoints;
 use crate::policy::core::rules::{self, Isolation};
 
 /// Docker's embedded resolver, in each container that is on a user-defined network.
@@ -40,6 +41,15 @@ pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) 
     }
     table.clients = builder.clients(namespaces);
     table
+}
+
+/// The network namespaces of the node's containers, by address.
+pub fn namespaces(locals: &Endpoints) -> BTreeMap<IpAddr, PathBuf> {
+    let all = locals.values().flat_map(|local| {
+        let namespace = &local.namespace;
+        local.addresses().map(move |address| (address, namespace.clone()))
+    });
+    all.collect()
 }
 
 /// The assignments, indexed for building the table, and the local containers that may send queries.

@@ -2,7 +2,7 @@
 //! addresses on which the server listens, and reports unusable addresses in `skep status`.
 //! `core/zones.rs` defines the names, and the server is in the crate `dns`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use crate::dns::io::certificates::Certificates;
 use crate::inputs::TlsIdentity;
 use crate::io::nft;
 use crate::io::port_owner::PortOwners;
+use crate::peers::core::health::NodeHealth;
 
 pub struct ZoneServer {
     identity: watch::Receiver<TlsIdentity>,
@@ -58,15 +59,16 @@ impl ZoneServer {
     }
 
     /// Brings the server up to date after any change.
+    ///
+    /// # Errors
+    /// A message if the rate limits cannot be changed, or the server does not start.
     pub async fn sync(
         &mut self,
         assignments: &Assignments,
-        alive: &BTreeMap<u32, bool>,
-        silent: &BTreeSet<u32>,
-        self_index: u32,
+        health: &NodeHealth,
         local_addresses: &[IpAddr],
         problems: &mut Problems,
-    ) {
+    ) -> Result<(), String> {
         self.addresses = local_addresses
             .iter()
             .copied()
@@ -74,14 +76,12 @@ impl ZoneServer {
             .collect();
         if assignments.zones.is_empty() {
             self.stop();
-            problems.extend(self.apply_rate_limits(&BTreeSet::new()).await.err());
-            return;
+            return self.apply_rate_limits(&BTreeSet::new()).await;
         }
         // The DNS server must not run if the firewall's rate limits could not be installed.
         if let Err(problem) = self.apply_rate_limits(&self.addresses.clone()).await {
             self.stop();
-            problems.push(problem);
-            return;
+            return Err(problem);
         }
         problems.extend(
             self.certificates
@@ -92,20 +92,15 @@ impl ZoneServer {
                 .certificates
                 .config()
                 .and_then(|tls| Ok(ExternalServer::start(tls)?));
-            match started {
-                Ok(server) => self.server = Some(server),
-                Err(error) => problems.push(format!(
-                    "the DNS server for the swarm's zones does not start: {error}"
-                )),
-            }
+            self.server = Some(started.map_err(|error| format!("it does not start: {error}"))?);
         }
         let hosts = self.hosts(assignments);
         if let Some(server) = &self.server {
             let inputs = ZoneInputs {
                 assignments,
-                alive,
-                silent,
-                self_index,
+                alive: &health.alive,
+                silent: &health.silent,
+                self_index: health.self_index,
                 local_addresses,
                 hosts: &hosts,
             };
@@ -115,6 +110,7 @@ impl ZoneServer {
                 &mut self.port_owners,
             ));
         }
+        Ok(())
     }
 
     async fn apply_rate_limits(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {

@@ -4,25 +4,53 @@
 //!
 //! Overlays use Skep's driver. *External* networks are those that another driver creates, such as macvlan.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::net::if_::if_nametoindex;
 use skep_common::chain;
 use skep_docker::engine::networks::LocalNetworkError;
-use skep_docker::engine::{DRIVER, EngineError};
+use skep_docker::engine::{DRIVER, Engine, EngineError};
 use skep_model::{Assignments, NetworkAssignment, NetworkId};
+use tokio::sync::{Mutex, watch};
 
-use crate::{Network, NetworkError};
+use crate::{DesiredNetworkState, Driver, NetworkError};
 
-impl Network {
-    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
-    /// local network.
+#[derive(Debug)]
+pub struct LocalNetworks {
+    engine: Engine,
+    driver: Driver,
+    desired: watch::Receiver<DesiredNetworkState>,
+    /// Held while a local Docker network is checked for clashes and created, so that no other network is
+    /// created in between.
+    lock: Mutex<()>,
+    /// Set when the node leaves its swarm. It prevents the creation of new networks.
+    is_leaving: AtomicBool,
+}
+
+impl LocalNetworks {
+    pub fn new(engine: Engine, driver: Driver, desired: watch::Receiver<DesiredNetworkState>) -> Self {
+        Self {
+            engine,
+            driver,
+            desired,
+            lock: Mutex::default(),
+            is_leaving: AtomicBool::new(false),
+        }
+    }
+
+    /// Removes all local networks when the node leaves its swarm. None is created afterwards.
     ///
     /// # Errors
-    /// When the Engine is down, or a local network overlaps this one (the error names it). See
-    /// [`NetworkError::is_transient`].
-    pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
-        let _guard = self.local_network_lock.lock().await;
+    /// See [`remove_local_networks`].
+    pub async fn remove_all(&self) -> Result<(), LocalNetworkError> {
+        self.is_leaving.store(true, Ordering::Release);
+        let _guard = self.lock.lock().await;
+        remove_local_networks(&self.engine, &self.driver).await
+    }
+
+    /// See [`crate::Network::ensure_local_network`].
+    pub async fn ensure(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
+        let _guard = self.lock.lock().await;
         if self.is_leaving.load(Ordering::Acquire) {
             return Err(NetworkError::Stopped);
         }
@@ -86,12 +114,8 @@ impl Network {
         }
     }
 
-    /// Removes the local Docker networks that no container uses and that the managers no longer assign to
-    /// this node.
-    ///
-    /// # Errors
-    /// When the Engine does not respond.
-    pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
+    /// See [`crate::Network::remove_unused_networks`].
+    pub async fn remove_unused(&self) -> Result<(), NetworkError> {
         let assignments = self.desired.borrow().assignments.clone();
         let networks = self.driver.local_networks().borrow().clone();
         if networks
@@ -100,7 +124,7 @@ impl Network {
         {
             return Ok(());
         }
-        let _guard = self.local_network_lock.lock().await;
+        let _guard = self.lock.lock().await;
         for local in self.engine.local_networks().await? {
             let is_unused = !is_assigned(&assignments, &local.network_id);
             if is_unused && !self.engine.remove_network(&local.engine_id, &local.name).await? {
@@ -123,6 +147,29 @@ impl Network {
         }
         Ok(())
     }
+}
+
+/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names
+/// and subnets.
+///
+/// # Errors
+/// The last error that occurred. The other networks are still removed.
+pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(), LocalNetworkError> {
+    let mut result = Ok(());
+    for network in engine.local_networks().await? {
+        let removed = engine
+            .force_remove_network(&network.engine_id, &network.name)
+            .await;
+        result = removed.and(result);
+    }
+    for (engine_id, network_id) in driver.external_networks().await {
+        match engine.force_remove_network(&engine_id, &network_id).await {
+            Ok(()) => driver.unregister_network(&engine_id).await,
+            Err(error) => result = Err(error),
+        }
+    }
+    engine.remove_own_gwbridge().await?;
+    result
 }
 
 fn is_assigned(assignments: &Assignments, network_id: &NetworkId) -> bool {

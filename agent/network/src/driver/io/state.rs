@@ -68,8 +68,8 @@ pub enum DriverError {
 #[derive(Debug, Clone)]
 pub struct DataPlaneHandle {
     pub desired: watch::Receiver<DesiredNetworkState>,
-    /// Sends requests to the network reconciler to apply the current state. The reconciler responds once that
-    /// state is in the kernel.
+    /// Sends requests to the network reconciler to apply the current state. The reconciler responds once a
+    /// container may start (`reconciler/core/order.rs`).
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,

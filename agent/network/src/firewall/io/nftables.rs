@@ -3,20 +3,51 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use crate::NetworkError;
 use crate::access::core::deny_list;
+use crate::core::problems::{FORWARDING_REMEDY, Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::notrack::NOTRACK_SCRIPT;
 use crate::firewall::core::ruleset::TABLE;
 use crate::firewall::core::samples;
-use crate::io::nft;
 use crate::io::tool_error::ToolError;
+use crate::io::{nft, sysctl};
 
-/// Replaces Skep's nftables table in one transaction.
-///
-/// # Errors
-/// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply(script: &str) -> Result<(), ToolError> {
-    nft::apply("replace table skep", script).await
+/// The nftables table `skep`.
+#[derive(Debug, Default)]
+pub struct Firewall {
+    /// The script of the table that is currently installed; empty if the table's state is unknown.
+    installed: String,
+}
+
+impl Firewall {
+    /// Records that another program removed the table, so that the next [`Self::sync`] installs it again.
+    pub fn invalidate(&mut self) {
+        self.installed.clear();
+    }
+
+    /// Replaces the table in one transaction if `script` has changed. Reports a problem if the node has
+    /// containers, but does not forward their packets.
+    ///
+    /// # Errors
+    /// When nft is missing or refuses the script. The old table then stays in force.
+    pub async fn sync(
+        &mut self,
+        script: String,
+        has_containers: bool,
+        problems: &mut Problems,
+    ) -> Result<(), NetworkError> {
+        if script != self.installed {
+            self.invalidate();
+            nft::apply("replace table skep", &script).await?;
+            self.installed = script;
+        }
+        if has_containers && !sysctl::is_forwarding()? {
+            let text = "net.ipv4.ip_forward is 0: containers do not reach the outside";
+            problems.push(Problem::new(text, FORWARDING_REMEDY));
+        }
+        Ok(())
+    }
 }
 
 /// Whether Skep's nftables table exists.

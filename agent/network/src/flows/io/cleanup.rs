@@ -5,7 +5,6 @@
 //! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the
 //! busy network reconciler.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs forever, removing finished and idle flows and evicting entries from a full table. Sets `warning`
 /// while the table is nearly full.
-pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
+pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) {
     let mut pressure = FlowPressure::default();
     let is_under_pressure = || {
         let result = Datapath::now().and_then(|now| tables.is_under_pressure(now));

@@ -7,13 +7,15 @@ use std::time::Duration;
 use skep_ebpf_loader::Watch;
 use skep_host::error_format::chain;
 use skep_model::{Flow, Timestamp};
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::core::endpoint::Endpoints;
+use crate::datapath::io::queries::{Queries, Query};
 use crate::flows::core::summary::FlowAggregator;
-use crate::reconciler::ReconcilerRequest;
-use crate::{Network, NetworkError};
+use crate::policy::io::dns_observer::DnsObserver;
+use crate::{DesiredNetworkState, NetworkError};
 
 /// How often the eBPF ring buffer is drained. The interval is short because the buffer is small.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,17 +28,39 @@ const BATCH_QUEUE_SIZE: usize = 16;
 /// Flows of the last half second.
 pub type Batch = Arc<Vec<Flow>>;
 
-impl Network {
-    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the
-    /// receiver exists. `now` reads the node's clock.
-    ///
-    /// # Errors
-    /// When the network has stopped, or the kernel refuses the programs that report packets.
-    pub async fn flows(
+#[derive(Debug)]
+pub struct FlowMonitor {
+    queries: Queries,
+    dns_observer: Arc<DnsObserver>,
+    desired: watch::Receiver<DesiredNetworkState>,
+    locals: watch::Receiver<Arc<Endpoints>>,
+    /// Each `skep flows` command receives the observed connections through this channel. `None` while no such
+    /// command runs.
+    subscribers: Mutex<Option<broadcast::Sender<Batch>>>,
+}
+
+impl FlowMonitor {
+    pub fn new(
+        queries: Queries,
+        dns_observer: Arc<DnsObserver>,
+        desired: watch::Receiver<DesiredNetworkState>,
+        locals: watch::Receiver<Arc<Endpoints>>,
+    ) -> Self {
+        Self {
+            queries,
+            dns_observer,
+            desired,
+            locals,
+            subscribers: Mutex::default(),
+        }
+    }
+
+    /// See [`crate::Network::flows`].
+    pub async fn subscribe(
         self: &Arc<Self>,
         now: impl Fn() -> Timestamp + Send + 'static,
     ) -> Result<broadcast::Receiver<Batch>, NetworkError> {
-        let mut subscribers = self.flow_subscribers.lock().await;
+        let mut subscribers = self.subscribers.lock().await;
         if let Some(sender) = &*subscribers {
             return Ok(sender.subscribe());
         }
@@ -48,7 +72,7 @@ impl Network {
     }
 
     async fn start_flow_watch(&self) -> Result<Watch, NetworkError> {
-        self.request(ReconcilerRequest::Watch).await?
+        self.queries.send(Query::Watch).await
     }
 
     /// Sends batches until the last reader has gone or the network stops.
@@ -79,7 +103,7 @@ impl Network {
                 continue;
             }
             if sender.receiver_count() == 0 {
-                let mut subscribers = self.flow_subscribers.lock().await;
+                let mut subscribers = self.subscribers.lock().await;
                 // Count the readers again, because a new reader may have subscribed before the lock was
                 // taken.
                 if sender.receiver_count() == 0 {
@@ -89,7 +113,7 @@ impl Network {
             }
             if !aggregator.is_empty() {
                 let assignments = self.desired.borrow().assignments.clone();
-                let locals = self.driver.connected_endpoints().borrow().clone();
+                let locals = self.locals.borrow().clone();
                 let flows = aggregator.take_flows(&assignments, &locals, now());
                 // A send fails only if there is no reader. The loop then ends before the next batch.
                 drop(sender.send(Arc::new(flows)));
@@ -102,7 +126,7 @@ impl Network {
                     Ok(next) => watch = next,
                     Err(error) => {
                         tracing::warn!(error = %chain(&error), "flow reporting has stopped");
-                        *self.flow_subscribers.lock().await = None;
+                        *self.subscribers.lock().await = None;
                         return;
                     }
                 }

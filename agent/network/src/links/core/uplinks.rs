@@ -10,13 +10,41 @@ use skep_model::{Address, NodeDescription};
 use crate::links::core::interfaces::{LOOPBACK_INDEX, Link, LinkLayer, NAME_PREFIX, Snapshot};
 use crate::peers::core::peer_addresses::is_public;
 
+/// The host's uplinks, and its addresses for published ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Uplinks {
+    /// See [`uplinks`].
+    pub entries: Vec<UplinkEntry>,
+    /// See [`other_addresses`].
+    pub other_addresses: Vec<IpAddr>,
+    /// See [`source_address`].
+    pub source: Option<Ipv4Addr>,
+}
+
+impl Uplinks {
+    /// The arguments are those of [`uplinks`].
+    pub fn find(
+        snapshot: &Snapshot,
+        data_path_address: IpAddr,
+        ingress: &BTreeSet<u32>,
+        foreign_bridges: &BTreeSet<String>,
+    ) -> Self {
+        let entries = uplinks(snapshot, data_path_address, ingress, foreign_bridges);
+        Self {
+            other_addresses: other_addresses(snapshot, &entries),
+            source: source_address(snapshot, data_path_address),
+            entries,
+        }
+    }
+}
+
 /// Returns every interface that has an address of the node or a floating IP, except Docker's bridges. An
 /// uplink is *primary* if it has the data path address or a default route. Primary uplinks come first. The
 /// loopback's addresses are added to the first uplink, because they may be announced to a router.
 ///
 /// `ingress` lists the interfaces of floating IPs. `foreign_bridges` lists the bridges that the Docker Engine
 /// does not know.
-pub fn uplinks(
+fn uplinks(
     snapshot: &Snapshot,
     data_path_address: IpAddr,
     ingress: &BTreeSet<u32>,
@@ -78,7 +106,7 @@ pub fn primary_addresses(uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
 }
 
 /// Returns the node's addresses that belong to no uplink, such as those of Docker's bridges.
-pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
+fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
     let is_other = |address: &IpAddr| !uplinks.iter().any(|uplink| uplink.addresses.contains(address));
     host_links(snapshot)
         .flat_map(addresses)

@@ -24,10 +24,7 @@ const PAUSE_FACTOR: u32 = 4;
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs a round of announcements after each update of `routes`, forever. `problem` is set while rounds fail.
-pub async fn maintain(
-    routes: watch::Receiver<Arc<FlowRoutes>>,
-    problem: watch::Sender<Option<Problem>>,
-) -> Infallible {
+pub async fn maintain(routes: watch::Receiver<Arc<FlowRoutes>>, problem: watch::Sender<Option<Problem>>) {
     let problem = &problem;
     run(routes, |routes| async move {
         // Joining the blocking thread fails only if the runtime is shutting down.
@@ -39,7 +36,7 @@ pub async fn maintain(
             format!("open connections may end when a service is scaled: {error}").into()
         }));
     })
-    .await
+    .await;
 }
 
 fn round(routes: &FlowRoutes) -> Result<(), DatapathError> {

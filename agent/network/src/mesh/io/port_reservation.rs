@@ -15,11 +15,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use skep_common::chain;
 use skep_ebpf_loader::{GUARD_MARK, Protocol};
 use socket2::{Domain, Socket, Type};
 
 use crate::core::constants::DNS_PORT;
-use crate::core::ports::Port;
+use crate::core::ports::{Port, group_by_cause, protocol_name};
+use crate::core::problems::{PORT_REMEDY, Problem, Problems};
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
@@ -48,14 +50,27 @@ fn raise_file_limit() -> u64 {
 }
 
 impl PortGuards {
-    /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the
-    /// error for each port that could not be bound, usually because another process uses it. The next call
-    /// tries these ports again.
-    pub fn reserve(
+    /// Reserves the published ports. Returns those that another process has already bound, and reports them.
+    pub fn sync(
         &mut self,
         ports: &BTreeSet<Port>,
         local_addresses: &[IpAddr],
-    ) -> BTreeMap<Port, io::Error> {
+        problems: &mut Problems,
+    ) -> BTreeSet<Port> {
+        let failed = self.reserve(ports, local_addresses);
+        let causes = failed.iter();
+        let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
+        for (ports, (protocol, error)) in group_by_cause(causes) {
+            let text = format!("published port {ports}/{protocol} does not work on this node: {error}");
+            problems.push(Problem::new(text, PORT_REMEDY));
+        }
+        failed.into_keys().collect()
+    }
+
+    /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the
+    /// error for each port that could not be bound, usually because another process uses it. The next call
+    /// tries these ports again.
+    fn reserve(&mut self, ports: &BTreeSet<Port>, local_addresses: &[IpAddr]) -> BTreeMap<Port, io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
         let mut open = self

@@ -9,9 +9,20 @@ use ipnet::IpNet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, published};
 
 use crate::access::core::address_set::AddressSet;
+use crate::access::core::deny_list::DenyRules;
 use crate::core::problems::Problem;
 use crate::port_forwarding::core::host::HostTable;
 use crate::port_forwarding::core::table::{ForwardedPort, Transport};
+
+/// Exempts the migration's hosts from bans. Hosts that are still in Swarm masquerade the clients that they
+/// forward, so a ban on such a host would block all of its clients.
+pub fn exempt_hosts(bans: &mut DenyRules, host: &HostTable) {
+    if !bans.list.is_empty() {
+        let hosts = host.table.hosts.iter();
+        bans.exempt
+            .extend(hosts.map(|host| IpNet::from(IpAddr::V4(*host))));
+    }
+}
 
 /// Adapts the data plane's IPv4 `entries` for published ports to the forwarding table. Returns a problem for
 /// each port that now refuses forwarded connections.

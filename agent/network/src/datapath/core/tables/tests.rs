@@ -1,7 +1,6 @@
 //! Tests how the data plane's tables are built.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -138,7 +137,9 @@ fn with<T>(
             tunnel_addresses: &BTreeMap::new(),
             mtu: 1450,
         },
-        uplinks: &[],
+        uplinks: &Uplinks::default(),
+        gwbridge: None,
+        data_path_address: IpAddr::from([192, 0, 2, 1]),
         occupied_ports: held,
         floating_ip_interfaces: &Placements::new(),
     })

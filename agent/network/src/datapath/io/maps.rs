@@ -1,0 +1,166 @@
+//! Loads the eBPF programs, writes the tables to their maps, and turns the loader's report into problems.
+//! Messages such as "published port ... is not up to date on this node" come from here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_ebpf_loader::{Datapath, DatapathConfig, DatapathError, FlowRoutes, Tables, max_flows};
+use skep_failover::DEFAULT_PORT as PROBE_PORT;
+use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+
+use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::ports::group_by_cause;
+use crate::core::problems::Problems;
+use crate::datapath::io::queries::Query;
+use crate::links::io::netlink::Links;
+use crate::links::io::node_links::NodeLinks;
+use crate::{NetworkConfig, NetworkError};
+
+/// The loaded programs and their maps. All methods need a multi-threaded runtime.
+pub struct DataPlane {
+    datapath: Datapath,
+    /// The interfaces for which the programs were loaded.
+    links: NodeLinks,
+    /// Triggers `mesh/io/flow_announcer.rs`, which announces the open flows whose task the load balancer
+    /// would no longer choose.
+    routes: watch::Sender<Arc<FlowRoutes>>,
+    /// The nodes' liveness at the last sync.
+    alive: BTreeMap<u32, bool>,
+}
+
+impl DataPlane {
+    /// # Errors
+    /// When the kernel refuses the programs or their maps.
+    pub fn open(config: &NetworkConfig, links: NodeLinks) -> Result<Self, DatapathError> {
+        let datapath = load(config, links)?;
+        Ok(Self {
+            routes: watch::Sender::new(Arc::new(datapath.flow_routes()?)),
+            datapath,
+            links,
+            alive: BTreeMap::new(),
+        })
+    }
+
+    pub fn datapath(&mut self) -> &mut Datapath {
+        &mut self.datapath
+    }
+
+    /// Returns a channel that changes whenever open flows may have been displaced.
+    pub fn flow_routes(&self) -> watch::Receiver<Arc<FlowRoutes>> {
+        self.routes.subscribe()
+    }
+
+    /// Loads the programs again if the node's interfaces were re-created, and returns whether it did.
+    ///
+    /// # Errors
+    /// When the kernel refuses the programs. The old programs' maps can still be updated.
+    pub fn follow_links(&mut self, config: &NetworkConfig, links: NodeLinks) -> Result<bool, DatapathError> {
+        if links == self.links {
+            return Ok(false);
+        }
+        tracing::warn!("the node's interfaces were made anew; the data plane is attached again");
+        self.datapath = load(config, links)?;
+        self.routes.send_replace(Arc::new(self.datapath.flow_routes()?));
+        self.links = links;
+        Ok(true)
+    }
+
+    /// Finds the programs that are no longer attached, so that the next [`Self::sync`] attaches them again.
+    pub fn verify_attachments(&mut self, problems: &mut Problems) {
+        let verified = block_in_place(|| self.datapath.verify_attachments());
+        problems.extend(verified.err().map(|error| error.to_string()));
+    }
+
+    /// Writes `tables` to the maps, and attaches the programs.
+    ///
+    /// # Errors
+    /// When a map cannot be written, or a container's interface gets no program.
+    pub async fn sync(
+        &mut self,
+        tables: &Tables,
+        alive: &BTreeMap<u32, bool>,
+        links: &Links,
+        problems: &mut Problems,
+    ) -> Result<(), NetworkError> {
+        let report = block_in_place(|| self.datapath.sync(tables))?;
+        // When a dead node returns, the load balancer chooses its tasks again. Open flows that went to other
+        // tasks meanwhile would be misrouted, so the other nodes must be told where they are.
+        let has_liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != *alive;
+        self.routes
+            .send_if_modified(|_| report.rows_changed || has_liveness_changed);
+        problems.extend(
+            group_by_cause(report.refused).map(|(port, reason)| {
+                format!("published port {port} is not up to date on this node: {reason}")
+            }),
+        );
+        problems.extend(report.sockets.iter().map(ToString::to_string));
+        handle_attach_failures(report.failed, tables, links, problems).await
+    }
+
+    pub fn respond(&mut self, query: Query) {
+        // A send fails only if the requester has given up waiting.
+        match query {
+            Query::Drops(reply) => drop(reply.send(self.datapath.drops())),
+            Query::Violations(reply) => drop(reply.send(self.datapath.violations())),
+            Query::Watch(reply) => drop(reply.send(block_in_place(|| self.datapath.watch()))),
+        }
+    }
+
+    /// See [`Datapath::close`].
+    pub fn close(self, remove: bool) -> Result<(), DatapathError> {
+        block_in_place(|| self.datapath.close(remove))
+    }
+}
+
+/// Handles the interfaces to which a program could not be attached. Returns an error for a container's
+/// interface, because the container must not start. Only adds to `problems` for an uplink. Ignores an
+/// interface that no longer exists.
+async fn handle_attach_failures(
+    failed: Vec<(u32, String)>,
+    tables: &Tables,
+    links: &Links,
+    problems: &mut Problems,
+) -> Result<(), NetworkError> {
+    if failed.is_empty() {
+        return Ok(());
+    }
+    let snapshot = links.snapshot().await?;
+    let mut result = Ok(());
+    for (ifindex, reason) in failed {
+        let Some(link) = snapshot.by_index(ifindex) else {
+            continue;
+        };
+        let name = link.name.clone();
+        let mut locals = tables.endpoints.iter().filter_map(|endpoint| endpoint.local);
+        if locals.any(|local| local.ifindex == ifindex) {
+            result = result.and(Err(NetworkError::NotAttached { name, reason }));
+        } else {
+            problems.push(format!(
+                "published ports do not work on interface {name}: {reason}"
+            ));
+        }
+    }
+    result
+}
+
+fn load(config: &NetworkConfig, links: NodeLinks) -> Result<Datapath, DatapathError> {
+    let settings = DatapathConfig {
+        pin_dir: config.pin_dir.clone(),
+        vxlan_ifindex: links.vxlan,
+        tunnel_ifindex: links.tunnel,
+        host_ifindex: links.host_peer,
+        host_peer_ifindex: links.host,
+        node_index: config.self_index,
+        mesh_vni: MESH_VNI,
+        mesh_vni_forwarded: MESH_VNI_FORWARDED,
+        resolver: RESOLVER,
+        mesh_address: MESH_ADDRESS,
+        control_port: CONTROL_PORT,
+        probe_port: PROBE_PORT,
+        data_path_port: config.data_path_port,
+        max_flows: max_flows(config.memory),
+    };
+    block_in_place(|| Datapath::open(settings, config.hook))
+}

@@ -1,0 +1,328 @@
+//! The handle of a running network: its reports, its requests, and its stop.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
+use skep_failover::{LeaseStatus, Probe};
+use skep_host::error_format::chain;
+use skep_model::Timestamp;
+use skep_model::api::dns::ZoneServerStatus;
+use skep_model::{Address, NetworkAssignment, PolicyViolation};
+use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::connectivity::io::tester;
+use crate::core::problems::Problem;
+use crate::datapath::io::queries::{Queries, Query};
+use crate::driver::io::local_networks::LocalNetworks;
+use crate::encryption::io::key_file::KeyFile;
+use crate::encryption::io::{devices, tunnel};
+use crate::floating_ip::LocalIngress;
+use crate::floating_ip::io::address_reconciler::AddressReconciler;
+use crate::floating_ip::io::dsr_check::DsrStatus;
+use crate::floating_ip::io::provider;
+use crate::flows::io::cleanup;
+use crate::flows::io::monitor::{Batch, FlowMonitor};
+use crate::gateway::core::stats::GatewayStats;
+use crate::io::namespace::Namespace;
+use crate::policy::core::rules::name_violations;
+use crate::reconciler::io::channels::{ReconcilerRequest, StopRequest};
+use crate::{DesiredNetworkState, Driver, NetworkError};
+
+/// The handle of this node's running network.
+#[derive(Debug)]
+pub struct Network {
+    pub(crate) driver: Driver,
+    pub(crate) desired: watch::Receiver<DesiredNetworkState>,
+    pub(crate) local_networks: LocalNetworks,
+    pub(crate) reports: NetworkReports,
+    pub(crate) reconciler: ReconcilerHandle,
+    pub(crate) flows: Arc<FlowTables>,
+    pub(crate) flow_monitor: Arc<FlowMonitor>,
+    pub(crate) dns_counts: Arc<skep_dns::Counts>,
+    pub(crate) dns: Mutex<Option<skep_dns::Server>>,
+    pub(crate) probes: ProbeHandle,
+    pub(crate) tunnel: TunnelHandle,
+    /// Helper tasks, which end with the network.
+    pub(crate) helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
+}
+
+/// The values that the network's tasks publish. The method of [`Network`] with the same name describes each.
+#[derive(Debug)]
+pub(crate) struct NetworkReports {
+    pub applied: watch::Receiver<u64>,
+    pub problems: watch::Receiver<Vec<Problem>>,
+    pub outage: watch::Receiver<String>,
+    pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
+    pub mtu: watch::Receiver<u32>,
+    pub other_addresses: watch::Receiver<Option<Vec<Address>>>,
+    pub connectivity: watch::Receiver<Arc<tester::ConnectivityReport>>,
+    pub gateway_counters: watch::Receiver<GatewayStats>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReconcilerHandle {
+    pub requests: mpsc::Sender<ReconcilerRequest>,
+    pub queries: Queries,
+    pub task: JoinHandle<()>,
+}
+
+/// The liveness probes, and the tasks that react to their results.
+#[derive(Debug)]
+pub(crate) struct ProbeHandle {
+    pub probe: Probe,
+    pub address_reconciler: Mutex<Option<AddressReconciler>>,
+    pub provider: Option<watch::Receiver<provider::Statuses>>,
+    pub provider_problems: watch::Receiver<Vec<String>>,
+    pub spoof_test: watch::Receiver<DsrStatus>,
+}
+
+/// The channels of the task that manages the WireGuard devices, and what that task leaves on the host.
+#[derive(Debug)]
+pub(crate) struct TunnelHandle {
+    pub state: watch::Receiver<tunnel::State>,
+    pub key_rotations: mpsc::Sender<tunnel::RotationRequest>,
+    pub namespace: Arc<Namespace>,
+    pub run_dir: PathBuf,
+    pub keys: KeyFile,
+}
+
+impl Network {
+    /// The Raft index of the desired state that was last applied to the eBPF maps, the firewall and DNS.
+    /// `reconciler/core/order.rs` lists the steps that must have succeeded.
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.reports.applied.clone()
+    }
+
+    /// The network problems to show in this node's status message.
+    pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
+        self.reports.problems.clone()
+    }
+
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no
+    /// outage.
+    pub fn outage(&self) -> watch::Receiver<String> {
+        self.reports.outage.clone()
+    }
+
+    /// Whether each node is alive, by node index. A node counts as dead while it does not respond to the
+    /// probes of several peers.
+    pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
+        self.probes.probe.alive.clone()
+    }
+
+    /// Whether this node is cut off from all other nodes. That is the case if each of them is marked as dead
+    /// or does not respond to probes. The marks alone are not enough, because an isolated node never marks
+    /// other nodes as dead.
+    pub fn is_isolated(&self) -> bool {
+        let alive = self.probes.probe.alive.borrow().clone();
+        let faults = self.probes.probe.path_faults.borrow().clone();
+        let is_silent = |node| faults.get(node).is_some_and(|fault| fault.silence.is_some());
+        alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
+    }
+
+    /// Returns the source addresses of received probes that differ from their sender's known address.
+    pub fn unexpected_sources(&self) -> Vec<IpAddr> {
+        let faults = self.probes.probe.path_faults.borrow();
+        faults.values().filter_map(|fault| fault.source).collect()
+    }
+
+    /// The active node of each floating IP, by the address's index.
+    pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>> {
+        self.probes.probe.lease_statuses.clone()
+    }
+
+    /// The cloud provider's view of the floating IPs that are active on this node. `None` without an ingress
+    /// hook.
+    pub fn provider(&self) -> Option<watch::Receiver<provider::Statuses>> {
+        self.probes.provider.clone()
+    }
+
+    /// The size in bytes of the largest IP packet that containers on other nodes can send here without
+    /// fragmentation.
+    pub fn mtu(&self) -> watch::Receiver<u32> {
+        self.reports.mtu.clone()
+    }
+
+    /// The value of [`skep_model::NodeDescription::other_addresses`]. `None` until the interfaces were read.
+    pub fn other_addresses(&self) -> watch::Receiver<Option<Vec<Address>>> {
+        self.reports.other_addresses.clone()
+    }
+
+    /// The result of testing whether packets with another node's source address reach this node.
+    pub fn spoof_test(&self) -> watch::Receiver<DsrStatus> {
+        self.probes.spoof_test.clone()
+    }
+
+    /// The results of the network tests between this node and other nodes.
+    pub fn connectivity(&self) -> watch::Receiver<Arc<tester::ConnectivityReport>> {
+        self.reports.connectivity.clone()
+    }
+
+    /// The request counters of this node's gateway.
+    pub fn gateway_counters(&self) -> watch::Receiver<GatewayStats> {
+        self.reports.gateway_counters.clone()
+    }
+
+    /// The state of this node's tunnel for encrypted networks.
+    pub fn tunnel(&self) -> watch::Receiver<tunnel::State> {
+        self.tunnel.state.clone()
+    }
+
+    /// Starts a rotation of this node's WireGuard keys. Returns `false` if one is already in progress.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the new key cannot be saved.
+    pub async fn rotate_keys(&self) -> Result<bool, NetworkError> {
+        let (reply, response) = oneshot::channel();
+        let sent = self.tunnel.key_rotations.send(reply).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        let started = response.await.map_err(|_| NetworkError::Stopped)?;
+        started.map_err(NetworkError::File)
+    }
+
+    /// The interfaces to which this node adds floating IPs when it takes them over.
+    pub fn local_ingress(&self) -> Arc<LocalIngress> {
+        self.reports.local_ingress.borrow().clone()
+    }
+
+    /// Hands this node's floating IPs to other nodes before a planned stop. Waits until `deadline` at most.
+    pub async fn hand_over_all(&self, deadline: Duration) {
+        self.probes.probe.hand_over_all(deadline).await;
+    }
+
+    /// The number of packets that were dropped so far, by reason.
+    ///
+    /// # Errors
+    /// When the counters cannot be read.
+    pub async fn drops(&self) -> Result<Vec<(DropReason, u64)>, NetworkError> {
+        self.reconciler.queries.send(Query::Drops).await
+    }
+
+    /// The number of packets from local containers that violated network policy so far.
+    ///
+    /// # Errors
+    /// When the counters cannot be read.
+    pub async fn violations(&self) -> Result<Vec<PolicyViolation>, NetworkError> {
+        let counts = self.reconciler.queries.send(Query::Violations).await?;
+        let assignments = self.desired.borrow().assignments.clone();
+        Ok(name_violations(&assignments, &counts))
+    }
+
+    /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that
+    /// it cannot use.
+    ///
+    /// # Errors
+    /// When the network has stopped.
+    pub async fn zone_listeners(&self) -> Result<ZoneServerStatus, NetworkError> {
+        self.request(ReconcilerRequest::ZoneListeners).await
+    }
+
+    /// How full the flow tables are.
+    ///
+    /// # Errors
+    /// When the flow tables cannot be read.
+    pub async fn flow_usage(&self) -> Result<FlowUsage, NetworkError> {
+        cleanup::usage(&self.flows).await
+    }
+
+    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the
+    /// receiver exists. `now` reads the node's clock.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the kernel refuses the programs that report packets.
+    pub async fn flows(
+        &self,
+        now: impl Fn() -> Timestamp + Send + 'static,
+    ) -> Result<broadcast::Receiver<Batch>, NetworkError> {
+        self.flow_monitor.subscribe(now).await
+    }
+
+    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
+    /// local network.
+    ///
+    /// # Errors
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See
+    /// [`NetworkError::is_transient`].
+    pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
+        self.local_networks.ensure(network).await
+    }
+
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to
+    /// this node.
+    ///
+    /// # Errors
+    /// When the Engine does not respond.
+    pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
+        self.local_networks.remove_unused().await
+    }
+
+    /// Sends a request to the network reconciler, and waits for the response.
+    async fn request<T>(
+        &self,
+        make_request: impl FnOnce(oneshot::Sender<T>) -> ReconcilerRequest,
+    ) -> Result<T, NetworkError> {
+        let (reply, response) = oneshot::channel();
+        let sent = self.reconciler.requests.send(make_request(reply)).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        response.await.map_err(|_| NetworkError::Stopped)
+    }
+
+    /// Counters of the containers' DNS queries.
+    pub fn dns_counts(&self) -> Arc<skep_dns::Counts> {
+        Arc::clone(&self.dns_counts)
+    }
+
+    pub fn driver(&self) -> Driver {
+        self.driver.clone()
+    }
+
+    /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of
+    /// Skep's objects in the kernel and the Engine are removed. Without `remove`, these objects stay and keep
+    /// forwarding packets.
+    ///
+    /// # Errors
+    /// [`NetworkError::Stopped`] on a second call. Otherwise the error lists what could not be removed;
+    /// everything else is removed.
+    pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
+        let mut errors = Vec::new();
+        if remove {
+            errors.extend(self.local_networks.remove_all().await.err().map(Into::into));
+        }
+        // Stop the helper tasks before the objects that they manage are removed.
+        for helper in self.helpers.lock().await.drain(..) {
+            helper.abort();
+            if let Err(error) = helper.await
+                && !error.is_cancelled()
+            {
+                tracing::error!(error = %chain(&error), "a network helper task failed");
+            }
+        }
+        if let Some(address_reconciler) = self.probes.address_reconciler.lock().await.take() {
+            address_reconciler.stop(remove).await;
+        }
+        let stop = |reply| ReconcilerRequest::Stop(StopRequest { remove, reply });
+        errors.extend(self.request(stop).await?);
+        if let Some(dns) = self.dns.lock().await.take() {
+            dns.stop().await;
+        }
+        if remove {
+            let stopped = devices::stop_all_processes(&self.tunnel.run_dir).await;
+            errors.extend(stopped.err().map(Into::into));
+            errors.extend(self.tunnel.namespace.remove().err().map(Into::into));
+            errors.extend(self.tunnel.keys.remove().err().map(Into::into));
+        }
+        // The network reconciler has responded to the stop request, so it has no work left.
+        self.reconciler.task.abort();
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(NetworkError::Incomplete(errors))
+        }
+    }
+}

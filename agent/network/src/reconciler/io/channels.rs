@@ -1,0 +1,84 @@
+//! The channels of the reconciler's steps: the values that they watch, the requests that they serve, and the
+//! values that they give to other tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use skep_failover::ProbeSpec;
+use skep_model::Address;
+use skep_model::api::dns::ZoneServerStatus;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::access::io::deny_list::TableStatus;
+use crate::core::endpoint::Endpoints;
+use crate::core::problems::Problem;
+use crate::datapath::io::queries::Query;
+use crate::encryption::io::tunnel;
+use crate::firewall::io::watcher::FirewallStatus;
+use crate::floating_ip::LocalIngress;
+use crate::gateway::core::config::GatewayInput;
+use crate::{DesiredNetworkState, NetworkError};
+
+#[derive(Debug)]
+pub enum ReconcilerRequest {
+    ZoneListeners(oneshot::Sender<ZoneServerStatus>),
+    Stop(StopRequest),
+}
+
+#[derive(Debug)]
+pub struct StopRequest {
+    /// Whether Skep's kernel objects are removed.
+    pub remove: bool,
+    pub reply: oneshot::Sender<Vec<NetworkError>>,
+}
+
+/// If one of these channels closes, its last value stays in force.
+pub struct Sources {
+    pub desired: watch::Receiver<DesiredNetworkState>,
+    pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    /// Nodes that are marked as dead, but whose kernel still responds.
+    pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
+    /// Hashes of the tasks that each node reports as ended, by node index.
+    pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
+    pub tunnel: watch::Receiver<tunnel::State>,
+    pub locals: watch::Receiver<Arc<Endpoints>>,
+    pub firewall: watch::Receiver<FirewallStatus>,
+    pub ban_table: watch::Receiver<TableStatus>,
+    /// The problems reported by the task that manages floating IPs.
+    pub floating_ip_problems: watch::Receiver<Vec<String>>,
+    /// The problems of the tasks that clean and announce flows.
+    pub flow_problems: [watch::Receiver<Option<Problem>>; 2],
+    pub queries: mpsc::Receiver<Query>,
+    pub requests: mpsc::Receiver<ReconcilerRequest>,
+}
+
+pub struct Sinks {
+    pub dns: watch::Sender<Arc<skep_dns::Table>>,
+    /// The gateway's input; `None` if no gateway task runs on this node.
+    pub gateway: watch::Sender<Option<Arc<GatewayInput>>>,
+    /// The host's upstream name servers.
+    pub name_servers: watch::Sender<Vec<SocketAddr>>,
+    pub probe_input: watch::Sender<Arc<ProbeSpec>>,
+    pub local_ingress: watch::Sender<Arc<LocalIngress>>,
+    pub mtu: watch::Sender<u32>,
+    /// See [`crate::Network::other_addresses`].
+    pub other_addresses: watch::Sender<Option<Vec<Address>>>,
+    /// The names of the host's bridges.
+    pub bridges: watch::Sender<BTreeSet<String>>,
+}
+
+impl Sinks {
+    pub fn new(mtu: u32, name_servers: Vec<SocketAddr>) -> Sinks {
+        Sinks {
+            dns: watch::Sender::default(),
+            gateway: watch::Sender::default(),
+            name_servers: watch::Sender::new(name_servers),
+            probe_input: watch::Sender::default(),
+            local_ingress: watch::Sender::default(),
+            mtu: watch::Sender::new(mtu),
+            other_addresses: watch::Sender::default(),
+            bridges: watch::Sender::default(),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The state that the reconciler owns. Reads the values of other tasks, serves their requests, and stops the
+//! data plane. `steps.rs` has the work of the steps.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use tokio::task::block_in_place;
+
+use crate::access::io::deny_list::{BanMaps, BanTable};
+use crate::core::problems::Problems;
+use crate::datapath::io::maps::DataPlane;
+use crate::dns::io::resolvers::Resolvers;
+use crate::dns::io::zone_server::ZoneServer;
+use crate::firewall::io::nftables::Firewall;
+use crate::links::io::node_interfaces::NodeInterfaces;
+use crate::mesh::io::ipv6::IngressIpv6;
+use crate::mesh::io::port_reservation::PortGuards;
+use crate::overlay::io::egress_ipv6::EgressIpv6;
+use crate::peers::core::health::NodeHealth;
+use crate::reconciler::core::order::Input;
+use crate::reconciler::core::step_run::{Inputs, StepResult, StepRun};
+use crate::reconciler::io::channels::{ReconcilerRequest, Sinks, Sources, StopRequest};
+use crate::reconciler::io::runner::{Runner, Steps};
+use crate::reconciler::io::values::Values;
+use crate::teardown::remove_host_objects;
+use crate::{Driver, NetworkConfig, NetworkError};
+
+/// The owner of the node's data plane.
+pub struct NetworkReconciler {
+    pub(super) config: NetworkConfig,
+    pub(super) driver: Driver,
+    pub(super) sources: Sources,
+    pub(super) sinks: Sinks,
+    pub(super) values: Values,
+    pub(super) features: Features,
+    /// The events since the last pass.
+    events: Inputs,
+    stop_request: Option<StopRequest>,
+}
+
+/// The state that each feature keeps between the runs of its steps.
+pub struct Features {
+    pub interfaces: NodeInterfaces,
+    pub data_plane: DataPlane,
+    pub port_guards: PortGuards,
+    pub ingress_ipv6: IngressIpv6,
+    pub egress_ipv6: EgressIpv6,
+    pub ban_maps: BanMaps,
+    pub ban_table: BanTable,
+    pub resolvers: Resolvers,
+    pub zones: ZoneServer,
+    pub firewall: Firewall,
+}
+
+impl NetworkReconciler {
+    pub fn new(
+        config: NetworkConfig,
+        driver: Driver,
+        sources: Sources,
+        sinks: Sinks,
+        values: Values,
+        features: Features,
+    ) -> Self {
+        Self {
+            config,
+            driver,
+            sources,
+            sinks,
+            values,
+            features,
+            events: Inputs::new(),
+            stop_request: None,
+        }
+    }
+
+    /// Runs until a stop request arrives or the `Network` is dropped.
+    pub async fn run_until_stopped(mut self, runner: Runner) {
+        runner.run(&mut self).await;
+        if let Some(StopRequest { remove, reply }) = self.stop_request.take()
+            && reply.send(self.stop(remove).await).is_err()
+        {
+            tracing::debug!("the caller of the network's stop request is gone");
+        }
+    }
+
+    /// Closes the data plane. With `remove`, also removes Skep's kernel objects. Continues after errors and
+    /// returns them.
+    async fn stop(self, remove: bool) -> Vec<NetworkError> {
+        let mut errors: Vec<NetworkError> = Vec::new();
+        self.driver.set_data_plane(None);
+        if remove {
+            errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
+        }
+        errors.extend(self.features.data_plane.close(remove).err().map(Into::into));
+        if remove {
+            errors.extend(remove_host_objects(&self.driver).await);
+        }
+        errors
+    }
+
+    fn handle_request(&mut self, request: Option<ReconcilerRequest>) -> ControlFlow<()> {
+        match request {
+            Some(ReconcilerRequest::ZoneListeners(reply)) => {
+                // The requester may have given up waiting.
+                drop(reply.send(block_in_place(|| self.features.zones.listeners())));
+                ControlFlow::Continue(())
+            }
+            Some(ReconcilerRequest::Stop(request)) => {
+                self.stop_request = Some(request);
+                ControlFlow::Break(())
+            }
+            None => ControlFlow::Break(()),
+        }
+    }
+}
+
+impl Steps for NetworkReconciler {
+    async fn wait(&mut self) -> ControlFlow<()> {
+        loop {
+            let sources = &mut self.sources;
+            tokio::select! {
+                Ok(()) = sources.desired.changed() => {}
+                Ok(()) = sources.alive.changed() => {}
+                Ok(()) = sources.silent.changed() => {}
+                Ok(()) = sources.withdrawn.changed() => {}
+                Ok(()) = sources.tunnel.changed() => {}
+                Ok(()) = sources.locals.changed() => {}
+                Ok(()) = sources.floating_ip_problems.changed() => {}
+                Ok(()) = sources.ban_table.changed() => self.events.extend([Input::BanTableEvent]),
+                Ok(()) = sources.firewall.changed() => {
+                    let is_lost = sources.firewall.borrow_and_update().is_table_missing;
+                    self.events.extend(is_lost.then_some(Input::FirewallLoss));
+                }
+                Some(query) = sources.queries.recv() => {
+                    self.features.data_plane.respond(query);
+                    continue;
+                }
+                request = sources.requests.recv() => {
+                    self.handle_request(request)?;
+                    continue;
+                }
+            }
+            return ControlFlow::Continue(());
+        }
+    }
+
+    fn read_inputs(&mut self, changed: &mut Inputs) -> u64 {
+        let Self { sources, values, .. } = self;
+        changed.append(&mut self.events);
+        let desired = sources.desired.borrow_and_update().clone();
+        // Comparing the contents would cost as much as most steps.
+        if !Arc::ptr_eq(values.assignments.peek(), &desired.assignments) {
+            values.assignments.replace(desired.assignments, changed);
+        }
+        let mut health = NodeHealth {
+            self_index: self.config.self_index,
+            alive: sources.alive.borrow_and_update().as_ref().clone(),
+            silent: sources.silent.borrow_and_update().as_ref().clone(),
+            withdrawn: sources.withdrawn.borrow_and_update().as_ref().clone(),
+        };
+        health
+            .withdrawn
+            .insert(health.self_index, desired.ended_tasks.as_ref().clone());
+        values.health.set(health, changed);
+        values.ended_tasks.set(desired.ended_tasks, changed);
+        let tunnel_addresses = sources.tunnel.borrow_and_update().addresses.clone();
+        values.tunnel_addresses.set(tunnel_addresses, changed);
+        if *sources.locals.borrow_and_update() != *values.driver_endpoints.peek() {
+            changed.insert(Input::DriverEvent);
+        }
+        desired.index
+    }
+
+    async fn run(&mut self, run: &mut StepRun) -> StepResult {
+        self.run_step(run).await
+    }
+
+    fn background_problems(&self) -> Problems {
+        let sources = &self.sources;
+        let mut problems = Problems::default();
+        problems.extend(
+            sources
+                .flow_problems
+                .iter()
+                .filter_map(|problem| problem.borrow().clone()),
+        );
+        problems.extend(sources.floating_ip_problems.borrow().clone());
+        problems.extend(sources.tunnel.borrow().problem.clone());
+        problems.extend(sources.firewall.borrow().problems.clone());
+        problems.extend(self.features.resolvers.problems());
+        problems
+    }
+
+    fn outage(&self) -> Option<String> {
+        self.features.interfaces.outage()
+    }
+}

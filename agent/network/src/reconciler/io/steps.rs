@@ -1,0 +1,376 @@
+//! Connects each step to its feature: reads the step's inputs, calls the feature, and writes the outputs.
+//! `core/order.rs` declares the steps.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use skep_common::watch_channel::publish;
+
+use crate::access::core::allow_lists;
+use crate::access::core::deny_list::{DenyRules, DenyTable};
+use crate::bridges::core::gwbridge::missing_aliases;
+use crate::bridges::io::aliases;
+use crate::core::ports::published_ports;
+use crate::core::problems::{PORT_REMEDY, Problem};
+use crate::datapath::core::tables;
+use crate::dns::core::container_table;
+use crate::dns::io::host_settings;
+use crate::firewall::core::ruleset::{self, FirewallInputs};
+use crate::floating_ip::core::placement;
+use crate::floating_ip::io::local_ingress;
+use crate::gateway::core::config::{GatewayInput, build_config};
+use crate::links::core::uplinks::{self, Uplinks};
+use crate::mesh::core::source_port_remap;
+use crate::overlay::core::entries::OverlayInputs;
+use crate::peers::core::{peer_addresses, probes};
+use crate::port_forwarding::core::mesh as forwarding;
+use crate::port_forwarding::io::file::PortForwardingFile;
+use crate::reconciler::core::order::{Input, Step};
+use crate::reconciler::core::step_run::{StepError, StepResult, StepRun};
+use crate::reconciler::io::node::NetworkReconciler;
+
+impl NetworkReconciler {
+    pub(super) async fn run_step(&mut self, run: &mut StepRun) -> StepResult {
+        match run.spec.step {
+            Step::EndedTasks => self.ended_tasks(run),
+            Step::NameServers => self.name_servers()?,
+            Step::Interfaces => self.interfaces(run).await?,
+            Step::Links => self.links(run).await?,
+            Step::Programs => self.programs(run)?,
+            Step::Veths => self.veths(run).await,
+            Step::MeshRoutes => self.mesh_routes(run).await?,
+            Step::FloatingIps => self.floating_ips(run)?,
+            Step::Uplinks => self.uplinks(run),
+            Step::HostPorts => self.host_ports(run).await,
+            Step::MeshPorts => self.mesh_ports(run),
+            Step::MeshIpv6 => self.mesh_ipv6(run).await,
+            Step::EgressIpv6 => self.egress_ipv6(run).await?,
+            Step::Bridges => self.bridges(run).await?,
+            Step::PortForwarding => self.port_forwarding(run)?,
+            Step::Bans => self.bans(run)?,
+            Step::Tables => self.tables(run),
+            Step::BanTable => self.ban_table(run)?,
+            Step::Maps => self.maps(run).await?,
+            Step::Dns => self.dns(run),
+            Step::Gateway => self.gateway(run),
+            Step::Leases => self.leases(run),
+            Step::Probes => self.probes(run),
+            Step::Zones => self.zones(run).await?,
+            Step::Firewall => self.firewall(run).await?,
+        }
+        Ok(())
+    }
+
+    fn ended_tasks(&mut self, run: &StepRun) {
+        let ended = self.values.ended_tasks.read(run).as_ref();
+        self.sinks.probe_input.send_if_modified(|spec| {
+            let is_new = spec.withdrawn != *ended;
+            if is_new {
+                Arc::make_mut(spec).withdrawn = ended.clone();
+            }
+            is_new
+        });
+    }
+
+    /// Reads the node's name servers again, because DHCP or a VPN may change them.
+    fn name_servers(&mut self) -> StepResult {
+        publish(&self.sinks.name_servers, host_settings::upstreams()?);
+        Ok(())
+    }
+
+    async fn interfaces(&mut self, run: &mut StepRun) -> StepResult {
+        // Pruning comes first, because it removes the endpoints whose interface is gone.
+        let snapshot = self.driver.prune().await;
+        let endpoints = self.sources.locals.borrow_and_update().clone();
+        run.write(&mut self.values.driver_endpoints, endpoints);
+        let owners = self.driver.bridges().await;
+        run.write(&mut self.values.bridge_owners, owners);
+        let snapshot = snapshot?;
+        publish(&self.sinks.bridges, snapshot.bridges.clone());
+        run.overwrite(&mut self.values.snapshot, snapshot);
+        Ok(())
+    }
+
+    async fn links(&mut self, run: &mut StepRun) -> StepResult {
+        let interfaces = &mut self.features.interfaces;
+        interfaces
+            .sync(self.values.snapshot.read(run), &mut run.problems)
+            .await?;
+        publish(&self.sinks.mtu, interfaces.mtu());
+        run.write(&mut self.values.mtu, interfaces.mtu());
+        run.write(&mut self.values.node_links, interfaces.indexes());
+        Ok(())
+    }
+
+    fn programs(&mut self, run: &mut StepRun) -> StepResult {
+        let links = *self.values.node_links.read(run);
+        if self.features.data_plane.follow_links(&self.config, links)? {
+            run.signal(Input::Programs);
+        }
+        Ok(())
+    }
+
+    async fn veths(&mut self, run: &mut StepRun) {
+        let snapshot = self.values.snapshot.read(run);
+        let locals = Vec::from_iter(self.values.driver_endpoints.read(run).values());
+        let full = run.has_changed(Input::Timer);
+        let errors = self
+            .driver
+            .links()
+            .repair_endpoints(snapshot, &locals, full)
+            .await;
+        run.problems.extend(errors.iter().map(ToString::to_string));
+    }
+
+    async fn mesh_routes(&mut self, run: &StepRun) -> StepResult {
+        let snapshot = self.values.snapshot.read(run);
+        let host = self.values.node_links.read(run).host;
+        let source = uplinks::source_address(snapshot, self.config.data_path_address);
+        Ok(self
+            .driver
+            .links()
+            .ensure_mesh_routes(snapshot, host, source)
+            .await?)
+    }
+
+    fn floating_ips(&mut self, run: &mut StepRun) -> StepResult {
+        let (placements, problems) = placement::placements(
+            self.values.assignments.read(run),
+            self.values.snapshot.read(run),
+            self.config.data_path_address,
+            self.config.self_index,
+        );
+        run.problems.extend(problems);
+        let published = local_ingress::publish(&self.sinks.local_ingress, &placements);
+        run.write(&mut self.values.placements, placements);
+        Ok(published?)
+    }
+
+    fn uplinks(&mut self, run: &mut StepRun) {
+        let address = self.config.data_path_address;
+        let placements = self.values.placements.read(run).values();
+        let interfaces = placements.filter_map(|placement| Some(placement.interface.as_ref()?.index));
+        let foreign_bridges = &self.values.bridge_owners.read(run).foreign;
+        let found = Uplinks::find(
+            self.values.snapshot.read(run),
+            address,
+            &interfaces.collect(),
+            foreign_bridges,
+        );
+        let floating_ips = self.values.assignments.read(run).floating_ips.values();
+        let floating_ips: Vec<IpAddr> = floating_ips.map(|floating_ip| floating_ip.address.ip()).collect();
+        let reported = uplinks::reported_addresses(&found.entries, address, &floating_ips);
+        publish(&self.sinks.other_addresses, Some(reported));
+        run.write(&mut self.values.uplinks, found);
+    }
+
+    async fn host_ports(&mut self, run: &mut StepRun) {
+        for conflict in self.driver.restore_ports(self.values.snapshot.read(run)).await {
+            run.problems.push(Problem::new(conflict, PORT_REMEDY));
+        }
+    }
+
+    fn mesh_ports(&mut self, run: &mut StepRun) {
+        let ports = published_ports(self.values.assignments.read(run));
+        let addresses = uplinks::primary_addresses(&self.values.uplinks.read(run).entries);
+        let occupied = self
+            .features
+            .port_guards
+            .sync(&ports, &addresses, &mut run.problems);
+        run.write(&mut self.values.occupied_ports, occupied);
+    }
+
+    async fn mesh_ipv6(&mut self, run: &mut StepRun) {
+        let endpoints = self.features.ingress_ipv6.sync(
+            self.values.assignments.read(run),
+            self.values.driver_endpoints.read(run),
+            self.driver.links(),
+            self.values.snapshot.read(run),
+            &mut run.problems,
+        );
+        let endpoints = endpoints.await;
+        run.write(&mut self.values.endpoints, endpoints);
+    }
+
+    async fn egress_ipv6(&mut self, run: &StepRun) -> StepResult {
+        let synced = self.features.egress_ipv6.sync(
+            self.driver.links(),
+            self.values.snapshot.read(run),
+            self.values.endpoints.read(run),
+            run.has_changed(Input::Timer),
+        );
+        Ok(synced.await?)
+    }
+
+    async fn bridges(&mut self, run: &mut StepRun) -> StepResult {
+        let snapshot = self.values.snapshot.read(run);
+        let bridges = self.values.bridge_owners.read(run);
+        let locals = self.values.driver_endpoints.read(run);
+        let host = self.values.node_links.read(run).host;
+        let open = bridges.reachable(snapshot, &self.values.uplinks.read(run).entries);
+        run.write(&mut self.values.open_bridges, open);
+        let entry = bridges.gwbridge_entry(snapshot, locals);
+        run.problems.extend(missing_aliases(entry.as_ref(), locals));
+        let aliases = entry.as_ref().map(|entry| entry.aliases.clone());
+        self.driver.set_aliases(aliases.unwrap_or_default());
+        let subnet = entry.as_ref().map(|entry| entry.address);
+        run.write(&mut self.values.gwbridge, entry);
+        if let Some(subnet) = subnet {
+            aliases::route(self.driver.links(), bridges.gwbridge_name(), subnet, host).await?;
+        }
+        Ok(())
+    }
+
+    fn port_forwarding(&mut self, run: &mut StepRun) -> StepResult {
+        let loaded = PortForwardingFile::new(&self.config.state_dir).load();
+        // A damaged table counts as missing, because a table exempts hosts from bans and allow lists.
+        let table = loaded.as_ref().ok().cloned().flatten();
+        run.write(&mut self.values.forwarded_ports, table);
+        Ok(loaded.map(drop)?)
+    }
+
+    fn bans(&mut self, run: &mut StepRun) -> StepResult {
+        if run.has_changed(Input::Programs) {
+            self.features.ban_maps.invalidate();
+        }
+        let mut bans = DenyRules::new(self.values.assignments.read(run));
+        if let Some(host) = self.values.forwarded_ports.read(run) {
+            forwarding::exempt_hosts(&mut bans, host);
+        }
+        let written = self
+            .features
+            .ban_maps
+            .sync(self.features.data_plane.datapath(), &bans);
+        run.write(&mut self.values.bans, bans);
+        Ok(written?)
+    }
+
+    fn tables(&mut self, run: &mut StepRun) {
+        let values = &self.values;
+        let mut built = tables::build(&tables::Inputs {
+            overlay: OverlayInputs {
+                assignments: values.assignments.read(run),
+                health: values.health.read(run),
+                locals: values.endpoints.read(run),
+                tunnel_addresses: values.tunnel_addresses.read(run),
+                mtu: *values.mtu.read(run),
+            },
+            uplinks: values.uplinks.read(run),
+            occupied_ports: values.occupied_ports.read(run),
+            floating_ip_interfaces: values.placements.read(run),
+            gwbridge: values.gwbridge.read(run).as_ref(),
+            data_path_address: self.config.data_path_address,
+        });
+        run.problems.extend(built.problems);
+        if let Some(host) = values.forwarded_ports.read(run) {
+            run.problems
+                .extend(forwarding::adapt(&mut built.tables.published, host));
+        }
+        // The loader compares the tables with the maps anyway.
+        run.overwrite(&mut self.values.tables, built.tables);
+    }
+
+    fn ban_table(&mut self, run: &StepRun) -> StepResult {
+        let table = &self.features.ban_table;
+        if run.has_changed(Input::FirewallLoss) {
+            table.invalidate();
+        }
+        let desired = DenyTable::new(self.values.bans.read(run), self.values.tables.read(run));
+        match table.sync(desired).map_err(StepError::Failed)? {
+            true => Ok(()),
+            false => Err(StepError::Waiting),
+        }
+    }
+
+    async fn maps(&mut self, run: &mut StepRun) -> StepResult {
+        let data_plane = &mut self.features.data_plane;
+        if run.has_changed(Input::Timer) {
+            data_plane.verify_attachments(&mut run.problems);
+        }
+        let tables = self.values.tables.read(run);
+        let alive = &self.values.health.read(run).alive;
+        Ok(data_plane
+            .sync(tables, alive, self.driver.links(), &mut run.problems)
+            .await?)
+    }
+
+    fn dns(&mut self, run: &StepRun) {
+        let backends = self.values.backends(run);
+        let namespaces = container_table::namespaces(backends.locals);
+        let table = Arc::new(container_table::table(
+            &backends.effective_assignments(),
+            &namespaces,
+        ));
+        self.sinks.dns.send_replace(table.clone());
+        self.features.resolvers.sync(backends.locals, &table);
+    }
+
+    fn gateway(&mut self, run: &StepRun) {
+        let backends = self.values.backends(run);
+        let bans = self.values.bans.read(run);
+        // The effective assignments are a copy, which a node without a gateway does not need.
+        let has_gateway = !backends.assignments.gateways.is_empty();
+        let input = has_gateway
+            .then(|| backends.effective_assignments())
+            .and_then(|visible| {
+                let feed = build_config(&visible, backends.locals)?;
+                Some(Arc::new(GatewayInput::new(feed, &visible, bans)))
+            });
+        publish(&self.sinks.gateway, input);
+    }
+
+    fn leases(&mut self, run: &mut StepRun) {
+        let leases = probes::leases(self.values.assignments.read(run));
+        run.write(&mut self.values.leases, leases);
+    }
+
+    fn probes(&mut self, run: &StepRun) {
+        let spec = probes::spec(
+            self.values.assignments.read(run),
+            self.values.leases.read(run),
+            self.values.ended_tasks.read(run),
+        );
+        publish(&self.sinks.probe_input, Arc::new(spec));
+    }
+
+    async fn zones(&mut self, run: &mut StepRun) -> StepResult {
+        if run.has_changed(Input::FirewallLoss) {
+            self.features.zones.invalidate_rate_limits();
+        }
+        let addresses = uplinks::primary_addresses(&self.values.uplinks.read(run).entries);
+        let assignments = self.values.assignments.read(run);
+        let health = self.values.health.read(run);
+        let synced = self
+            .features
+            .zones
+            .sync(assignments, health, &addresses, &mut run.problems);
+        synced.await.map_err(StepError::Failed)
+    }
+
+    async fn firewall(&mut self, run: &mut StepRun) -> StepResult {
+        if run.has_changed(Input::FirewallLoss) {
+            self.features.firewall.invalidate();
+        }
+        let values = &self.values;
+        let assignments = values.assignments.read(run);
+        let tables = values.tables.read(run);
+        let locals = values.endpoints.read(run);
+        let script = ruleset::script(&FirewallInputs {
+            ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
+            dedicated: ruleset::dedicated_ports(tables),
+            locals: locals.values().collect(),
+            gwbridge: tables.gwbridge.as_ref(),
+            open_bridges: values.open_bridges.read(run).clone(),
+            node_address: values.uplinks.read(run).source.unwrap_or(Ipv4Addr::LOCALHOST),
+            node_index: self.config.self_index,
+            data_path_port: self.config.data_path_port,
+            public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
+            extra_chains: allow_lists::chain(tables) + &source_port_remap::chains(tables),
+        });
+        Ok(self
+            .features
+            .firewall
+            .sync(script, !locals.is_empty(), &mut run.problems)
+            .await?)
+    }
+}
