@@ -1,5 +1,5 @@
 //! Builds the data plane entries and the firewall rules of allow lists and bans.
 
 pub mod address_set;
-pub(crate) mod allow_lists;
+pub mod allow_lists;
 pub(crate) mod deny_list;

@@ -23,6 +23,16 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
+/// Whether an allow list or a ban closes the task's host-mode ports to some clients. Such a task must not
+/// start before the data plane has these ports' entries.
+pub fn has_restricted_host_ports(assignments: &Assignments, task: &TaskAssignment) -> bool {
+    let has_host_port = task
+        .ports
+        .iter()
+        .any(|port| port.publish_mode() == PublishMode::Host);
+    has_host_port && !(task.allowed.is_empty() && assignments.deny_list.is_empty())
+}
+
 /// Adds the entries of [`host_entries`] to `tables`, which must already have the routing mesh's ports.
 pub fn add_host_entries(assignments: &Assignments, tables: &mut Tables) {
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.floating_ip);
@@ -57,10 +67,9 @@ pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<
     let dedicated = ingress.iter().filter(|entry| entry.dedicated);
     let dedicated = dedicated.map(|entry| Some(entry.address));
     let addresses: Vec<Option<IpAddr>> = [None].into_iter().chain(dedicated).collect();
-    let has_bans = !assignments.deny_list.is_empty();
     let limited = tasks
         .iter()
-        .filter(|(_, task)| has_bans || !task.allowed.is_empty());
+        .filter(|(_, task)| has_restricted_host_ports(assignments, task));
     let mut lists: BTreeMap<&str, Arc<[IpNet]>> = BTreeMap::new();
     let no_tasks: Arc<[PublishedTask]> = Arc::new([]);
     let mut entries = Vec::new();
@@ -218,6 +227,7 @@ mod tests {
     use skep_model::{PortConfig, TaskState};
 
     use super::*;
+    use crate::access::core::deny_list::sample_rules;
 
     fn task(id: &str, state: TaskState, allowed: &[&str]) -> Assignments {
         let port = PortConfig {
@@ -258,6 +268,21 @@ mod tests {
             );
         }
         assert!(host_entries(&task("a", TaskState::Running, &[]), &[]).is_empty());
+    }
+
+    #[test]
+    fn bans_restrict_host_ports_without_an_allow_list() {
+        let is_restricted = |items: &Assignments| has_restricted_host_ports(items, &items.tasks["a"]);
+        assert!(is_restricted(&task("a", TaskState::Running, &["10.0.0.0/8"])));
+        let mut items = task("a", TaskState::Running, &[]);
+        assert!(!is_restricted(&items));
+        items.deny_list = sample_rules(&["192.0.2.1"]).list;
+        assert!(is_restricted(&items));
+        // A port whose number the node has yet to choose counts, too.
+        items.tasks.get_mut("a").unwrap().ports[0].published_port = 0;
+        assert!(is_restricted(&items));
+        items.tasks.get_mut("a").unwrap().ports[0].publish_mode = PublishMode::Ingress as i32;
+        assert!(!is_restricted(&items));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Starts a task's container once its allow list and its volumes are ready, and waits until the task listens
+//! Starts a task's container once its ports' rules and its volumes are ready, and waits until the task listens
 //! on its ports. Decides which start errors fail the task. Also turns off connection tracking in the
 //! container.
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
 use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
+use skep_network::access::core::allow_lists::has_restricted_host_ports;
 use skep_network::firewall::io::nftables;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
@@ -27,7 +28,7 @@ const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Worker {
     pub(super) async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
-        if let Err(outcome) = self.await_allow_list(task_id).await {
+        if let Err(outcome) = self.await_port_rules(task_id).await {
             return outcome;
         }
         // Check the volumes again before the start. A new volume did not exist before the container was
@@ -73,17 +74,14 @@ impl Worker {
         }
     }
 
-    /// Waits until the data plane enforces the task's allow list. For dynamically chosen ports, the port
-    /// numbers must first come back from the managers in the assignments. The container must not start if
-    /// this fails, because its ports would be open to every client.
-    async fn await_allow_list(&self, task_id: &TaskId) -> Result<(), Outcome> {
-        let has_list = self
-            .channels
-            .desired
-            .borrow()
-            .task(task_id)
-            .is_some_and(|task| !task.allowed.is_empty());
-        if !has_list || !self.channels.has_data_plane {
+    /// Waits until the data plane enforces the allow list and the bans on the task's host ports. For
+    /// dynamically chosen ports, the port numbers must first come back from the managers in the assignments.
+    /// The container must not start if this fails, because its ports would be open to every client.
+    async fn await_port_rules(&self, task_id: &TaskId) -> Result<(), Outcome> {
+        let assignments = self.channels.desired.borrow().assignments.clone();
+        let task = assignments.tasks.get(task_id);
+        let is_restricted = task.is_some_and(|task| has_restricted_host_ports(&assignments, task));
+        if !is_restricted || !self.channels.has_data_plane {
             return Ok(());
         }
         let Some(network) = self.network() else {
@@ -100,7 +98,7 @@ impl Worker {
         match tokio::time::timeout(DATA_PLANE_TIMEOUT, enforced).await {
             Ok(Some(Some(()))) => Ok(()),
             _ => Err(Outcome::Retry {
-                reason: "the allow list of the task's host ports is not in force yet".into(),
+                reason: "the allow list or the bans of the task's host ports are not in force yet".into(),
             }),
         }
     }
