@@ -1,5 +1,5 @@
-//! Generates WireGuard key pairs (X25519). `agent/network/src/encryption/core/tunnel.rs` decides when a node's keys are
-//! replaced.
+//! Generates WireGuard key pairs (X25519). `agent/network/src/encryption/core/tunnel.rs` decides when a
+//! node's keys are replaced.
 
 use std::fmt;
 

@@ -1,5 +1,6 @@
 //! WireGuard devices for encrypted networks. If the kernel lacks WireGuard, each device runs in its own
-//! user-space process. `agent/network/src/encryption/core/tunnel.rs` decides which peers and keys a device gets.
+//! user-space process. `agent/network/src/encryption/core/tunnel.rs` decides which peers and keys a device
+//! gets.
 //!
 //! This crate knows nothing of nodes, networks or managers. In reading order:
 //! - [`key`] generates key pairs.

@@ -1,6 +1,6 @@
 //! Creates and removes the local Docker networks that represent the swarm's networks on this node. Fails if a
-//! subnet overlaps or a name is already taken. `agent/network/src/driver/io/local_networks.rs` decides when to
-//! create and remove them.
+//! subnet overlaps or a name is already taken. `agent/network/src/driver/io/local_networks.rs` decides when
+//! to create and remove them.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
 //! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong
-//! clock or a subnet that is used twice. `agent/network/src/connectivity/io/tester.rs` runs the checks that find these
-//! problems.
+//! clock or a subnet that is used twice. `agent/network/src/connectivity/io/tester.rs` runs the checks that
+//! find these problems.
 
 use std::collections::BTreeSet;
 

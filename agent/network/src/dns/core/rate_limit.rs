@@ -1,6 +1,6 @@
 //! Firewall rules that limit the rate of UDP queries from outside clients to the swarm's DNS zones. The rules
-//! have their own table, which exists only while there is a zone. `io/nft.rs` runs `nft`. The DNS server
-//! limits TCP connections itself, because a firewall would count forged SYNs, too.
+//! have their own table, which exists only while there is a zone. `io/zone_server.rs` installs it. The DNS
+//! server limits TCP connections itself, because a firewall would count forged SYNs, too.
 //!
 //! UDP queries bypass connection tracking, because a flood would fill the conntrack table that the whole node
 //! depends on.

@@ -1,6 +1,6 @@
 //! Handles Docker's calls to the network driver. Connects containers to overlay networks, sets their MTU, and
-//! publishes the ports of `docker run -p` (with `host_ports/io/reservation.rs`). `core/records.rs` decides whether
-//! an address is accepted.
+//! publishes the ports of `docker run -p` (with `host_ports/io/reservation.rs`). `core/records.rs` decides
+//! whether an address is accepted.
 //!
 //! The calls are those of libnetwork's remote driver protocol, with local scope. A handler changes the
 //! driver's records and the node's interfaces. It never calls Docker and never waits for a manager.

@@ -1,5 +1,5 @@
 //! The node's nftables table `skep`. It controls traffic to and from containers, `docker run -p` on overlays,
-//! and masquerading. `io/nft.rs` runs `nft`.
+//! and masquerading. `io/nftables.rs` installs it.
 //!
 //! The table is always replaced entirely.
 
@@ -41,7 +41,8 @@ pub struct FirewallInputs<'a> {
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
-    /// The text of additional chains, which come from `access/core/allow_lists.rs` and `mesh/core/source_port_remap.rs`.
+    /// The text of additional chains, which come from `access/core/allow_lists.rs` and
+    /// `mesh/core/source_port_remap.rs`.
     pub extra_chains: String,
 }
 
@@ -89,8 +90,9 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///   own processes connects, an eBPF socket program redirects it to the mesh address. For these processes,
 ///   the rules only replace a loopback source address.
 /// - The host and its overlay containers reach a `docker run -p` port at the container's alias
-///   (`bridges/core/gwbridge.rs`), because the data plane uses the alias as the source of all replies to the host. These
-///   connections get the address of `docker_gwbridge` as their source. Outside clients keep their address.
+///   (`bridges/core/gwbridge.rs`), because the data plane uses the alias as the source of all replies to the
+///   host. These connections get the address of `docker_gwbridge` as their source. Outside clients keep their
+///   address.
 /// - Packets to a container's default gateway are translated to the address of `docker_gwbridge`.
 /// - Containers reach Docker's bridge networks only through published ports.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries

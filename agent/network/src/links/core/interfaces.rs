@@ -1,6 +1,6 @@
 //! Describes the node's interfaces, names Skep's own, and computes the MTU of containers (option
-//! `com.docker.network.driver.mtu`). `io/netlink.rs` makes the interfaces. The MTU of encrypted networks is in
-//! `encryption/core/tunnel.rs`.
+//! `com.docker.network.driver.mtu`). `io/node_links.rs` makes the interfaces. The MTU of encrypted networks
+//! is in `encryption/core/tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

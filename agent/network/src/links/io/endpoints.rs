@@ -1,5 +1,6 @@
-//! Creates the veths of containers, and restores their routes, neighbours and settings. The kernel deletes all
-//! routes and neighbours of an interface that goes down. Network managers delete routes that they do not know.
+//! Creates the veths of containers, and restores their routes, neighbours and settings. The kernel deletes
+//! all routes and neighbours of an interface that goes down. Network managers delete routes that they do not
+//! know.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

@@ -40,8 +40,8 @@ impl<'a> Backends<'a> {
         let mut assignments = self.assignments.clone();
         let is_chosen = self.backend_filter();
         for endpoint in assignments.endpoints.values_mut() {
-            // Ignore whether the managers mark a standalone container on this node as draining. This node's own
-            // state is more recent than theirs.
+            // Ignore whether the managers mark a standalone container on this node as draining. This node's
+            // own state is more recent than theirs.
             if self.assignments.attachments.contains_key(endpoint.id.as_str()) {
                 endpoint.draining = false;
             }

@@ -188,7 +188,8 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
     policy
 }
 
-/// Lists the endpoints on overlay networks. Local endpoints come from the driver, as in `datapath/core/tables.rs`.
+/// Lists the endpoints on overlay networks. Local endpoints come from the driver, as in
+/// `overlay/core/entries.rs`.
 fn endpoints<'a>(
     assignments: &'a Assignments,
     locals: &BTreeMap<String, ConnectedEndpoint>,

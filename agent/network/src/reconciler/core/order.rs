@@ -161,7 +161,8 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::BanTable, "the deny list in the firewall")
         .reads(&[Bans, Tables, BanTableEvent, FirewallLoss]),
     // Overlays, the mesh, policy and allow lists share this step. The loader orders their writes, so that an
-    // endpoint or a port never appears before its rules. `Placements` has MAC addresses that the maps contain.
+    // endpoint or a port never appears before its rules. `Placements` has MAC addresses that the maps
+    // contain.
     step(Step::Maps, "the eBPF maps")
         .reads(&[Tables, Health, Programs, Placements, Timer]),
     // `Dns`, `Gateway` and `Zones` come after `Maps`, so that a new address works when clients learn it. They

@@ -141,7 +141,8 @@ impl Runner {
     fn report(&mut self, steps: &impl Steps, index: u64) -> Result<(), String> {
         let ready = self.schedule.check(CONTAINER_START);
         self.has_been_ready |= ready.is_ok();
-        // A failed step is an outage only if the network has never worked. Otherwise its old state still works.
+        // A failed step is an outage only if the network has never worked. Otherwise its old state still
+        // works.
         let startup_failure = ready.clone().err().filter(|_| !self.has_been_ready);
         publish(
             &self.reports.outage,

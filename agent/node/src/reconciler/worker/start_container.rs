@@ -1,5 +1,5 @@
-//! Starts a task's container once its ports' rules and its volumes are ready, and waits until the task listens
-//! on its ports. Decides which start errors fail the task. Also turns off connection tracking in the
+//! Starts a task's container once its ports' rules and its volumes are ready, and waits until the task
+//! listens on its ports. Decides which start errors fail the task. Also turns off connection tracking in the
 //! container.
 
 use std::time::Duration;
