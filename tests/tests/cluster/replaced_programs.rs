@@ -12,7 +12,10 @@ use skep_tests::{Cluster, Node, suite, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[suite::Test<()>] = &[("an_agent_keeps_its_programs_through_an_upgrade", |()| run())];
+pub const TESTS: &[suite::Test<()>] = &[suite::gate(
+    "an_agent_keeps_its_programs_through_an_upgrade",
+    |()| run(),
+)];
 
 /// The rule matches every host, because the requests use an IP address as their host.
 const CREATE_WEB: &str = "service create --quiet --detach --name web --network public --mount src=data,dst=/data \

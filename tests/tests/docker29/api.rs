@@ -6,24 +6,24 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, Node, client, http, swarm};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    (
+    gate(
         "the_cli_parses_every_kind_of_object",
         the_cli_parses_every_kind_of_object,
     ),
-    (
+    gate(
         "a_host_name_as_name_server_is_refused",
         a_host_name_as_name_server_is_refused,
     ),
-    ("old_and_new_api_versions_pass", old_and_new_api_versions_pass),
-    ("ping_names_the_engines_builder", ping_names_the_engines_builder),
-    ("buildkit_upgrades_to_http2", buildkit_upgrades_to_http2),
-    (
+    gate("old_and_new_api_versions_pass", old_and_new_api_versions_pass),
+    gate("ping_names_the_engines_builder", ping_names_the_engines_builder),
+    gate("buildkit_upgrades_to_http2", buildkit_upgrades_to_http2),
+    gate(
         "events_come_in_the_accepted_format",
         events_come_in_the_accepted_format,
     ),

@@ -4,25 +4,25 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::network::OUTSIDE_ADDRESS;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
-    (
+    gate(
         "names_and_the_vip_reach_all_tasks",
         names_and_the_vip_reach_all_tasks,
     ),
-    (
+    gate(
         "every_node_serves_the_published_port",
         every_node_serves_the_published_port,
     ),
-    (
+    gate(
         "containers_reach_the_outside_by_name",
         containers_reach_the_outside_by_name,
     ),
-    (
+    gate(
         "an_unspecified_subnet_is_any_subnet_of_its_size",
         an_unspecified_subnet_is_any_subnet_of_its_size,
     ),

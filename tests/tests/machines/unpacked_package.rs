@@ -3,12 +3,12 @@
 
 use anyhow::{Result, ensure};
 use skep_tests::machines::Machines;
-use skep_tests::suite::Test;
+use skep_tests::suite::{Test, slow};
 use skep_tests::{swarm, until};
 
 use super::{DEFAULT_TIMEOUT, install};
 
-pub const TESTS: &[Test<Machines>] = &[(
+pub const TESTS: &[Test<Machines>] = &[slow(
     "backups_and_gateways_work_between_unpacking_and_restart",
     backups_and_gateways_work_between_unpacking_and_restart,
 )];
