@@ -14,9 +14,15 @@ pub const COMPANIONS: [&str; 3] = ["skep-gateway", "skep-migrate", "skep-volume-
 
 /// A cargo command that builds `skep` and its [`COMPANIONS`].
 pub fn cargo_build() -> Command {
-    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep"]);
+    let mut cargo = cargo_build_one("skep");
     cargo.args(COMPANIONS.into_iter().flat_map(|name| ["--bin", name]));
     cargo
+}
+
+/// A cargo command that builds one program. It selects the whole workspace, because another set of packages
+/// has other features, and would compile the dependencies again.
+fn cargo_build_one(name: &str) -> Command {
+    step::cargo(&["build", "--locked", "--workspace", "--bin", name])
 }
 
 /// Returns the path of one of the [`COMPANIONS`] of `skep`, which is in a target directory or in an extracted
@@ -67,14 +73,21 @@ pub fn for_nodes(release: bool) -> Result<PathBuf> {
     Ok(binary(release))
 }
 
+/// Like [`for_nodes`], but leaves out the [`COMPANIONS`].
+pub fn without_companions(release: bool) -> Result<PathBuf> {
+    with_testbox(|| tool("skep", release).map(drop))?;
+    Ok(binary(release))
+}
+
 /// Builds `skep-testbox` in parallel with `build`, because the end of a large build uses only one core.
 pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     step::run_parallel(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
 }
 
-/// Builds another program of the workspace for a benchmark, and returns its path.
+/// Builds one program of the workspace, and returns its path.
 pub fn tool(name: &str, release: bool) -> Result<PathBuf> {
-    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", name]);
+    prebuild::stop()?;
+    let mut cargo = cargo_build_one(name);
     if release {
         cargo.arg("--release");
     }

@@ -62,18 +62,21 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let Options { what, keep, .. } = *options;
     require_root("the demo")?;
-    setup::run(
-        match what {
-            Some(Scenario::Gateway) => Purpose::DEMO_GATEWAY,
-            _ => Purpose::DEMO,
-        },
-        false,
-    )?;
+    // The tour starts none of the other programs. In a cluster that is kept, the user may try anything.
+    let is_agent_only = what.is_none() && !keep;
+    match what {
+        _ if is_agent_only => setup::run_only(Purpose::AGENT_ONLY, false)?,
+        Some(Scenario::Gateway) => setup::run(Purpose::DEMO_GATEWAY, false)?,
+        _ => setup::run(Purpose::DEMO, false)?,
+    }
     let binary = match &options.agent {
         Some(agent) => std::path::absolute(agent)?,
         None => {
             step::timed("build the eBPF programs", build_ebpf::run)?;
-            build_agent::for_nodes(options.release)?
+            match is_agent_only {
+                true => build_agent::without_companions(options.release)?,
+                false => build_agent::for_nodes(options.release)?,
+            }
         }
     };
     let cluster = step::timed("start three nodes", || start(options, binary.clone()))?;

@@ -136,7 +136,7 @@ fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
     };
     summary.check(allow_skips)?;
     let needs_programs = layers.iter().any(|layer| layer.needs_ebpf_programs());
-    let mut purposes = vec![Purpose::Agent, Purpose::TestRunner];
+    let mut purposes = vec![Purpose::Agent, Purpose::Gateway, Purpose::TestRunner];
     purposes.extend(needs_programs.then_some(Purpose::Ebpf));
     purposes.extend(layers.iter().flat_map(|layer| layer.purposes()));
     setup::run_only(&purposes, false)?;

@@ -76,10 +76,17 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Agent,
-        name: "cmake and a C compiler",
+        name: "a C compiler",
+        reason: "compiles ring and mimalloc",
+        source: Source::Packages(&["gcc"]),
+        is_installed: || in_path("cc"),
+    },
+    Prerequisite {
+        purpose: Purpose::Gateway,
+        name: "cmake and make",
         reason: "compile zlib-ng, which the gateway uses to compress responses",
-        source: Source::Packages(&["cmake", "gcc", "make"]),
-        is_installed: || in_path("cmake") && in_path("cc") && in_path("make"),
+        source: Source::Packages(&["cmake", "make"]),
+        is_installed: || in_path("cmake") && in_path("make"),
     },
     Prerequisite {
         purpose: Purpose::Nodes,

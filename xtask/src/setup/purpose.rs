@@ -5,6 +5,8 @@
 pub enum Purpose {
     /// Compile the agent.
     Agent,
+    /// Compile the gateway.
+    Gateway,
     /// Compile the eBPF programs that the agent embeds.
     Ebpf,
     /// Run nodes on this machine: the demo, tests and benches.
@@ -36,8 +38,8 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Everything needed to build an agent that can start.
-    pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Ebpf];
+    /// Everything needed to build all programs, with an agent that can start.
+    pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Gateway, Purpose::Ebpf];
     /// Everything needed for daily work on Skep.
     pub const DEVELOPMENT: &[Purpose] = &[
         Purpose::Nodes,
@@ -51,6 +53,8 @@ impl Purpose {
         Purpose::Machines,
         Purpose::Rootfs,
     ];
+    /// Everything needed to build and run the agent without the other programs.
+    pub const AGENT_ONLY: &[Purpose] = &[Purpose::Agent, Purpose::Ebpf, Purpose::Nodes];
     pub const DEMO: &[Purpose] = &[Purpose::Nodes];
     pub const DEMO_GATEWAY: &[Purpose] = &[Purpose::Nodes, Purpose::Certificates];
     pub const TEST: &[Purpose] = &[
@@ -67,7 +71,7 @@ impl Purpose {
         Purpose::Machines,
         Purpose::Rootfs,
     ];
-    pub const LINT: &[Purpose] = &[Purpose::Agent, Purpose::Lint];
+    pub const LINT: &[Purpose] = &[Purpose::Agent, Purpose::Gateway, Purpose::Lint];
     pub const PACKAGE: &[Purpose] = &[Purpose::Package];
     pub const RELEASE: &[Purpose] = &[Purpose::Package, Purpose::AptRepository, Purpose::Rpm];
     pub const BENCH: &[Purpose] = &[Purpose::Nodes, Purpose::Benches];
