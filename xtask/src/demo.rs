@@ -7,12 +7,13 @@ mod gateway;
 mod ingress;
 mod runner;
 mod tour;
-pub mod trace;
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use skep_tests::{Cluster, cluster};
 
@@ -155,6 +156,19 @@ fn leave_running(cluster: Cluster) -> Result<()> {
     println!("Logs: {}", cluster.logs().display());
     println!("To remove it all: cargo xtask demo --down");
     cluster.keep()
+}
+
+/// Replaces this process with `skep-tracer`, for a cluster that `--keep` left running.
+pub fn trace() -> Result<()> {
+    require_root("tracing")?;
+    let cluster = cluster_file();
+    ensure!(
+        cluster.exists(),
+        "no demo is running: start one with `cargo xtask demo --keep`"
+    );
+    let object = step::timed("build the eBPF programs that log", build_ebpf::build_traced)?;
+    let tracer = build_agent::tool("skep-tracer", false)?;
+    Err(Command::new(tracer).arg(cluster).arg(object).exec()).context("start skep-tracer")
 }
 
 /// Removes a cluster that `--keep` left running.

@@ -99,7 +99,7 @@ fn main() -> ExitCode {
             Some(benchmark) => benchmark.run(),
         },
         Command::Demo(options) if options.down => demo::down(),
-        Command::Demo(options) if options.trace => demo::trace::run(),
+        Command::Demo(options) if options.trace => demo::trace(),
         Command::Demo(options) => demo::run(&options),
     };
     match result.and(prebuild::stop()) {

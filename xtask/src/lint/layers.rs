@@ -74,6 +74,7 @@ const DEVELOPMENT: &[&str] = &[
     "skep-sim-macros",
     "skep-tests",
     "skep-testbox",
+    "skep-tracer",
     "xtask",
 ];
 

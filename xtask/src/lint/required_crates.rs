@@ -17,7 +17,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
     ("agent/wireguard/src/lib.rs", &["wireguard-control"]),
     // aya-log has two halves. The eBPF programs write the log, and `cargo xtask demo --trace` reads it.
     ("ebpf/programs/src/bin/datapath/main.rs", &["aya-log-ebpf"]),
-    ("xtask/src/main.rs", &["aya-log"]),
+    ("tests/tracer/src/main.rs", &["aya-log"]),
 ];
 
 pub fn run() -> Result<()> {

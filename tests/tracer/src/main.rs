@@ -1,5 +1,5 @@
-//! `cargo xtask demo --trace`: works on a demo that was left running. It shows what the eBPF programs decide
-//! about each packet. See `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
+//! Shows what the eBPF programs of a running cluster decide about each packet, for
+//! `cargo xtask demo --trace`. See `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
 //!
 //! The agents are not involved. The tracing programs are attached in place of the programs for `skep flows`.
 //! The node's own programs store their data about the current packet in maps, and the tracing programs read
@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,14 +15,11 @@ use aya::maps::{Map, MapData, MapInfo, ProgramArray};
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, EbpfLoader};
 use aya_log::EbpfLogger;
+use clap::Parser;
 use log::{Log, Metadata, Record};
 use nix::mount::{MsFlags, mount, umount};
 use nix::sys::signal::{SigSet, Signal};
 use skep_tests::cluster::{ClusterFile, NodeEntry};
-
-use super::cluster_file;
-use crate::setup::require_root;
-use crate::{build_ebpf, step};
 
 /// How often the logs are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,18 +53,19 @@ struct Tracer {
     program_array: ProgramArray<MapData>,
 }
 
+#[derive(Parser)]
+struct Arguments {
+    /// The description of the running cluster.
+    cluster: PathBuf,
+    /// The eBPF object with the tracing programs.
+    object: PathBuf,
+}
+
 /// Runs until it is interrupted.
-pub fn run() -> Result<()> {
-    require_root("tracing")?;
-    let path = cluster_file();
-    let text = fs::read(&path).with_context(|| {
-        format!(
-            "read {}: start a demo with `cargo xtask demo --keep`",
-            path.display()
-        )
-    })?;
+fn main() -> Result<()> {
+    let Arguments { cluster, object } = Arguments::parse();
+    let text = fs::read(&cluster).with_context(|| format!("read {}", cluster.display()))?;
     let cluster: ClusterFile = serde_json::from_slice(&text)?;
-    let object = step::timed("build the eBPF programs that log", build_ebpf::build_traced)?;
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGINT);
     signals.add(Signal::SIGTERM);
