@@ -2,6 +2,7 @@
 //! the other holds the socket through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,7 +110,7 @@ impl GatewayFiles {
         default_if_not_found(fs::remove_file(&new)).on_file("remove", &new)?;
         fs::read_link(link)
             .and_then(|path| fs::hard_link(path, &new))
-            .or_else(|_| fs::copy(link, &new).map(drop))
+            .or_else(|_| copy_with_mtime(link, &new))
             .on_file("copy the program to", &new)?;
         fs::rename(&new, &installed).on_file("install", &installed)
     }
@@ -130,6 +131,12 @@ impl GatewayFiles {
     }
 }
 
+/// Copies a file and its modification time, by which [`is_same_binary`] recognizes the copy.
+fn copy_with_mtime(source: &Path, target: &Path) -> io::Result<()> {
+    fs::copy(source, target)?;
+    fs::File::open(target)?.set_modified(fs::metadata(source)?.modified()?)
+}
+
 /// Whether the installed binary is the one at `source`. Compares inodes, or size and mtime if the installed
 /// binary is a copy.
 fn is_same_binary(source: &Path, installed: &Path) -> bool {
@@ -140,12 +147,13 @@ fn is_same_binary(source: &Path, installed: &Path) -> bool {
     (source.dev(), source.ino()) == (installed.dev(), installed.ino())
         || (source.dev() != installed.dev()
             && source.len() == installed.len()
-            && source.mtime() <= installed.mtime())
+            && source.mtime() == installed.mtime())
 }
 
 #[cfg(test)]
 mod tests {
     use std::os::fd::AsRawFd;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
 
@@ -163,6 +171,26 @@ mod tests {
         assert!(files.shared_dir().is_dir());
         let error = files.prepare_for_container().unwrap_err().to_string();
         assert!(error.ends_with("/skep-gateway is not installed"), "{error}");
+    }
+
+    /// A package gives its files the time of the release, which may precede the previous installation.
+    #[test]
+    fn an_upgrade_of_the_same_size_replaces_a_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = GatewayFiles::new(&dir.path().join("state"), &dir.path().join("run"));
+        let other_file_system = tempfile::tempdir_in("/dev/shm").unwrap();
+        for (version, released) in [("0.1.0", 1000), ("0.1.1", 2000)] {
+            let binary = other_file_system.path().join(version);
+            fs::write(&binary, version).unwrap();
+            let open = fs::File::open(&binary).unwrap();
+            open.set_modified(UNIX_EPOCH + Duration::from_secs(released))
+                .unwrap();
+            let link = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
+            files.install(&link, "program").unwrap();
+            let installed = files.program_dir.join("program");
+            assert_eq!(fs::read_to_string(&installed).unwrap(), version);
+            assert!(is_same_binary(&link, &installed));
+        }
     }
 
     #[test]
