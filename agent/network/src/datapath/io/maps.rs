@@ -84,7 +84,9 @@ impl DataPlane {
         links: &Links,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
-        let report = block_in_place(|| self.datapath.sync(tables))?;
+        let synced = block_in_place(|| self.datapath.sync(tables));
+        // A failed sync may still have changed the rows, for example if only the IPv6 programs failed.
+        let report = synced.inspect_err(|_| self.routes.send_modify(|_| {}))?;
         // When a dead node returns, the load balancer chooses its tasks again. Open flows that went to other
         // tasks meanwhile would be misrouted, so the other nodes must be told where they are.
         let has_liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != *alive;
