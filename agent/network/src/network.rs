@@ -56,6 +56,7 @@ pub struct Network {
 #[derive(Debug)]
 pub(crate) struct NetworkReports {
     pub applied: watch::Receiver<u64>,
+    pub port_rules_applied: watch::Receiver<u64>,
     pub problems: watch::Receiver<Vec<Problem>>,
     pub outage: watch::Receiver<String>,
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
@@ -97,6 +98,11 @@ impl Network {
     /// `reconciler/core/order.rs` lists the steps that must have succeeded.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.reports.applied.clone()
+    }
+
+    /// Like [`Self::applied`], but the bans also guard all ports that are published at this index.
+    pub fn port_rules_applied(&self) -> watch::Receiver<u64> {
+        self.reports.port_rules_applied.clone()
     }
 
     /// The network problems to show in this node's status message.

@@ -328,6 +328,7 @@ impl Startup {
         });
         NetworkReports {
             applied: self.reports.applied.subscribe(),
+            port_rules_applied: self.reports.port_rules_applied.subscribe(),
             problems: self.reports.problems.subscribe(),
             outage: self.reports.outage.subscribe(),
             local_ingress: self.sinks.local_ingress.subscribe(),

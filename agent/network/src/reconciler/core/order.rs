@@ -2,9 +2,10 @@
 //!
 //! - Steps run in the order of [`STEPS`]. A failed step holds back only the steps that name it in `needs`.
 //!   All others go on, with the values that were last written.
-//! - A container joins a network only when the steps in [`CONTAINER_START`] have succeeded.
-//! - A Raft index counts as applied only when the steps in [`APPLIED`] have succeeded, too. A task whose host
-//!   ports have an allow list, or are subject to bans, starts only after its index is applied.
+//! - A container joins a network, and a Raft index counts as applied, only when the steps in
+//!   [`CONTAINER_START`] have succeeded.
+//! - A task whose host ports have an allow list, or are subject to bans, starts only when the steps in
+//!   [`PORT_RULES`] have succeeded, too.
 //! - A step that fails leaves its old rules in the kernel. No step that enforces policy, allow lists or bans
 //!   needs another step, so no unrelated failure delays a stricter rule.
 //! - Encryption depends on no step. The eBPF programs send an encrypted network's packets into the tunnel or
@@ -197,9 +198,9 @@ pub const CONTAINER_START: &[Step] = &[
     Step::Firewall,
 ];
 
-/// The steps that an applied Raft index needs in addition to [`CONTAINER_START`]. Bans protect the ports of
-/// services, and are not among a container's own rules.
-pub const APPLIED: &[Step] = &[Step::Bans, Step::BanTable];
+/// The steps that a task with restricted host ports needs in addition to [`CONTAINER_START`]. Other
+/// containers and the managers do not wait for them, because a long deny list loads slowly.
+pub const PORT_RULES: &[Step] = &[Step::Bans, Step::BanTable];
 
 /// The declaration of one step.
 #[derive(Debug)]

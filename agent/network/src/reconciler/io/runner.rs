@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use crate::core::problems::{Problem, Problems};
 use crate::driver::io::state::ApplyRequest;
-use crate::reconciler::core::order::{APPLIED, CONTAINER_START, Input};
+use crate::reconciler::core::order::{CONTAINER_START, Input, PORT_RULES};
 use crate::reconciler::core::schedule::Schedule;
 use crate::reconciler::core::step_run::{Inputs, StepError, StepResult, StepRun};
 
@@ -46,6 +46,8 @@ pub trait Steps {
 pub struct Reports {
     /// See [`crate::Network::applied`].
     pub applied: watch::Sender<u64>,
+    /// See [`crate::Network::port_rules_applied`].
+    pub port_rules_applied: watch::Sender<u64>,
     pub problems: watch::Sender<Vec<Problem>>,
     /// See [`crate::Network::outage`].
     pub outage: watch::Sender<String>,
@@ -153,8 +155,11 @@ impl Runner {
         publish(&self.reports.problems, problems.sorted());
         // Publish the applied Raft index only after the problems, so that a task that waits for the index
         // also sees the problems of this pass.
-        if ready.is_ok() && self.schedule.check(APPLIED).is_ok() {
+        if ready.is_ok() {
             publish(&self.reports.applied, index);
+            if self.schedule.check(PORT_RULES).is_ok() {
+                publish(&self.reports.port_rules_applied, index);
+            }
         }
         ready
     }

@@ -92,7 +92,12 @@ impl Worker {
         let enforced = async {
             let known = desired.wait_for(|desired| desired.task(task_id).is_none_or(has_numbers));
             let index = known.await.ok()?.index;
-            network.applied().wait_for(|&at| at >= index).await.ok().map(drop)
+            network
+                .port_rules_applied()
+                .wait_for(|&at| at >= index)
+                .await
+                .ok()
+                .map(drop)
         };
         let enforced = self.channels.shutdown.run_until_cancelled(enforced);
         match tokio::time::timeout(DATA_PLANE_TIMEOUT, enforced).await {

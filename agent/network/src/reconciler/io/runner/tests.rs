@@ -129,6 +129,10 @@ impl Harness {
         *self.reports.applied.borrow() == *self.index.borrow()
     }
 
+    fn has_port_rules(&self) -> bool {
+        *self.reports.port_rules_applied.borrow() == *self.index.borrow()
+    }
+
     fn problems(&self) -> Vec<String> {
         self.reports
             .problems
@@ -149,7 +153,7 @@ async fn settle() {
 }
 
 /// The expected effects of a failure: the steps that are held back, whether containers start, and whether the
-/// index is applied. They are deliberately not derived from the declarations.
+/// rules of host ports are in force. They are deliberately not derived from the declarations.
 fn effects(failed: Step) -> (&'static [Step], bool, bool) {
     use Step::*;
     match failed {
@@ -167,7 +171,7 @@ fn effects(failed: Step) -> (&'static [Step], bool, bool) {
 async fn each_step_fails_reports_and_recovers_on_its_own() {
     for spec in STEPS {
         let failed = spec.step;
-        let (held_back, can_start, is_applied) = effects(failed);
+        let (held_back, can_start, has_port_rules) = effects(failed);
         let node = Harness::start(&[]).await;
         node.fail(&[failed]);
         node.script.lock().changes_outputs = true;
@@ -187,7 +191,8 @@ async fn each_step_fails_reports_and_recovers_on_its_own() {
         let message = format!("cannot update {}: refused", spec.subject);
         assert_eq!(node.problems(), [message.as_str()]);
         assert_eq!(node.outage(), "", "{failed:?}");
-        assert_eq!(node.is_applied(), is_applied, "{failed:?}");
+        assert_eq!(node.is_applied(), can_start, "{failed:?}");
+        assert_eq!(node.has_port_rules(), has_port_rules, "{failed:?}");
         node.script.lock().changes_outputs = false;
         let expected = if can_start { Ok(()) } else { Err(message) };
         assert_eq!(node.start_container().await, expected, "{failed:?}");
@@ -198,7 +203,7 @@ async fn each_step_fails_reports_and_recovers_on_its_own() {
         sleep(Duration::from_secs(1)).await;
         assert_eq!(node.take_runs(), [&[failed], held_back].concat());
         assert_eq!(node.problems(), [""; 0]);
-        assert!(node.is_applied(), "{failed:?}");
+        assert!(node.is_applied() && node.has_port_rules(), "{failed:?}");
         assert_eq!(node.start_container().await, Ok(()));
     }
 }
@@ -321,14 +326,14 @@ async fn a_problem_is_checked_again_in_every_pass_and_holds_nothing_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_index_is_not_applied_while_the_bans_are_loading() {
+async fn only_restricted_host_ports_wait_while_the_bans_are_loading() {
     let node = Harness::start(&[]).await;
     node.script.lock().errors = vec![(Step::BanTable, StepError::Waiting)];
     node.change(&[Input::Bans]).await;
-    assert!(!node.is_applied());
+    assert!(node.is_applied() && !node.has_port_rules());
     assert_eq!(node.problems(), [""; 0]);
     assert_eq!(node.start_container().await, Ok(()));
     node.fail(&[]);
     assert_eq!(node.change(&[Input::BanTableEvent]).await, [Step::BanTable]);
-    assert!(node.is_applied());
+    assert!(node.has_port_rules());
 }
