@@ -1,4 +1,4 @@
-//! Benchmarks the planners without a real cluster: `cargo run --release -p skep-swarm --example planner [--
+//! Benchmarks the planners without a real cluster: `cargo run --release -p skep-orchestrator --example planner [--
 //! --json]`.
 //!
 //! For each swarm size, the benchmark plans, applies and reports all tasks, as a leader and its nodes would.

@@ -1,5 +1,5 @@
 //! Golden transcripts of what the planners do in typical situations. To record a new transcript, run
-//! `INSTA_UPDATE=always cargo test -p skep-swarm golden`. Read the transcript before you commit it.
+//! `INSTA_UPDATE=always cargo test -p skep-orchestrator golden`. Read the transcript before you commit it.
 
 use super::script::run;
 

@@ -280,7 +280,7 @@ async fn a_planned_stop_hands_over_while_the_probe_runs() {
     assert!(events_of(old).any(|seen| matches!(seen, ProbeEvent::Released)));
 }
 
-/// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored
+/// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-failover --lib measure_ -- --ignored
 /// --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "prints measurements: run by hand on a loaded machine"]
