@@ -22,32 +22,34 @@ pub use self::swarm::{Swarm, allow_ssh, with_diagnostics};
 use crate::{DEFAULT_TIMEOUT, PRUNE};
 
 const TESTS: &[Test<Swarm>] = &[
-    slow("three_hosts_migrate_under_load", |swarm| {
+    slow("three_hosts_migrate_under_load", |swarm: &Swarm| {
         swarm.with_diagnostics(under_requests)
     })
     .destructive(),
-    slow("three_hosts_roll_back_with_their_changes", |swarm| {
+    slow("three_hosts_roll_back_with_their_changes", |swarm: &Swarm| {
         swarm.with_diagnostics(roll_back_with_changes)
     })
     .after("three_hosts_migrate_under_load"),
-    slow("three_hosts_resume_or_roll_back_after_power_cuts", |swarm| {
-        swarm.with_diagnostics(with_power_cuts)
-    }),
+    slow(
+        "three_hosts_resume_or_roll_back_after_power_cuts",
+        |swarm: &Swarm| swarm.with_diagnostics(with_power_cuts),
+    ),
 ];
 
 const LONG_TESTS: &[Test<Swarm>] = &[
-    slow("three_hosts_regain_dockers_majority", |swarm| {
+    slow("three_hosts_regain_dockers_majority", |swarm: &Swarm| {
         swarm.with_diagnostics(with_lost_majority)
     }),
-    slow("three_hosts_resume_after_every_cut", |swarm| {
+    slow("three_hosts_resume_after_every_cut", |swarm: &Swarm| {
         swarm.with_diagnostics(resume_after_every_cut)
     }),
-    slow("three_hosts_roll_back_from_every_step", |swarm| {
+    slow("three_hosts_roll_back_from_every_step", |swarm: &Swarm| {
         swarm.with_diagnostics(roll_back_from_every_step)
     }),
-    slow("three_hosts_migrate_and_roll_back_with_autolock", |swarm| {
-        swarm.with_diagnostics(with_autolock)
-    })
+    slow(
+        "three_hosts_migrate_and_roll_back_with_autolock",
+        |swarm: &Swarm| swarm.with_diagnostics(with_autolock),
+    )
     .destructive(),
 ];
 
