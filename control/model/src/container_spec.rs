@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
 use crate::local_image::LocalImage;
-use crate::secret_config::{SecretOrConfigKind, SecretOrConfigReference, configs, secrets};
+use crate::secret_config::{SecretOrConfigReference, configs, secrets};
 use crate::time::Nanos;
 
 /// The container options of a service. Mirrors moby api/types/swarm/container.go.
@@ -114,12 +114,6 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
-    /// The references to secrets, followed by those to configs.
-    pub fn references(&self) -> impl Iterator<Item = (SecretOrConfigKind, &SecretOrConfigReference)> {
-        let secrets = self.secrets.iter().map(|r| (SecretOrConfigKind::Secret, r));
-        secrets.chain(self.configs.iter().map(|r| (SecretOrConfigKind::Config, r)))
-    }
-
     /// Whether the container may change its own firewall and routes.
     pub fn has_net_admin(&self) -> bool {
         self.capability_add.iter().any(|name| {

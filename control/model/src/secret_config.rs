@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::container_spec::Driver;
+use crate::container_spec::{ContainerSpec, Driver};
 use crate::id::SecretOrConfigId;
 use crate::json::{Labels, base64, is_empty};
 use crate::object::Meta;
@@ -217,5 +217,13 @@ impl fmt::Debug for SecretOrConfigAssignment {
             self.id,
             self.data.len()
         )
+    }
+}
+
+impl ContainerSpec {
+    /// The references to secrets, followed by those to configs.
+    pub fn references(&self) -> impl Iterator<Item = (SecretOrConfigKind, &SecretOrConfigReference)> {
+        let secrets = self.secrets.iter().map(|r| (SecretOrConfigKind::Secret, r));
+        secrets.chain(self.configs.iter().map(|r| (SecretOrConfigKind::Config, r)))
     }
 }
