@@ -30,7 +30,7 @@ pub fn has_restricted_host_ports(assignments: &Assignments, task: &TaskAssignmen
         .ports
         .iter()
         .any(|port| port.publish_mode() == PublishMode::Host);
-    has_host_port && !(task.allowed.is_empty() && assignments.deny_list.is_empty())
+    !task.allowed.is_empty() || (has_host_port && !assignments.deny_list.is_empty())
 }
 
 /// Adds the entries of [`host_entries`] to `tables`, which must already have the routing mesh's ports.
