@@ -352,7 +352,7 @@ async fn run_steps(
         // Retry, because the check fails while a service update is in progress.
         let observed = retry(SWARM_TIMEOUT, async || {
             let observed = migrator.observe().await?;
-            check_consent(&consent, &observed.docker).map(|()| observed)
+            check_consent(consent, &observed.docker).map(|()| observed)
         });
         let observed = observed.await?;
         let migration = observed.migration_state(&migrator.record);

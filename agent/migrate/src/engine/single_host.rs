@@ -215,7 +215,7 @@ fn detach_swarm_dir(
 ) -> anyhow::Result<Translation> {
     let old = reader.read(swarm_dir)?;
     let translated = reader.translate(&old, Some(only_node(&old)?))?;
-    check_consent(&consent, &translated)?;
+    check_consent(consent, &translated)?;
     let saved = saved_swarm_dir(swarm_dir);
     rename(swarm_dir, &saved)?;
     say!("the old swarm is kept in {}", saved.display());
