@@ -2,7 +2,7 @@
 //! agents are killed and disks fill up. After each move, every database passes its own check and has each
 //! commit that it ever confirmed.
 //!
-//! CI runs a few faults. `SKEP_MOVE_FAULTS=all` runs each victim at each step. Other values select the cases
+//! An ordinary run has a few faults. `SKEP_MOVE_FAULTS=all` runs each victim at each step. Other values select the cases
 //! whose names contain one of the comma-separated words, such as `source-agent,at-sending`.
 
 mod backups;

@@ -17,10 +17,26 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]
 fn the_dashboard_in_a_browser() -> Result<()> {
+    run(&[])
+}
+
+/// The part of the test above that the gate has time for.
+#[test]
+fn the_dashboards_main_paths_in_a_browser() -> Result<()> {
+    run(&[
+        "a_link_opens_a_session",
+        "what_users_write_is_text",
+        "a_node_dies",
+    ])
+}
+
+/// Runs the cases with one of these words in their names, or all cases.
+fn run(words: &[&str]) -> Result<()> {
     tools::require()?;
     let mut node = Command::new("node");
     node.arg(workspace().join("tests/tests/pages/run.mjs"))
         .arg(target_dir().join("pages"))
+        .args(words)
         .env("NODE_PATH", tools::node_modules());
     println!("{}", command::run(&mut node, RUN_TIMEOUT)?.ok()?);
     Ok(())

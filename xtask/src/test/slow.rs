@@ -4,7 +4,18 @@
 use skep_tests::suite::Selection;
 
 /// Filtersets of nextest. A test that none of them matches is in the gate.
-const SLOW: &[&str] = &["test(=search_simulation_swarm)"];
+const SLOW: &[&str] = &[
+    // Long random histories. The gate has shorter tests of the same code.
+    "test(=search_simulation_swarm)",
+    "test(containers_write_only_to_the_valid_copy)",
+    "test(only_failures_use_up_attempts)",
+    "test(two_writers_never_run_in_a_thousand_random_histories)",
+    // Browsers. The gate has the dashboard's main paths.
+    "test(=the_dashboard_in_a_browser)",
+    "test(=applications_work_in_a_browser)",
+    // Variants for each file system.
+    "binary(folders) & test(/on_(xfs|btrfs|tmpfs)|reflink/)",
+];
 
 /// Returns nextest's arguments for a selection.
 pub fn nextest_arguments(selection: Selection) -> Vec<String> {
