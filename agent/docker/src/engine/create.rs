@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use bollard::models::*;
 use skep_model::{
     AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SECOND,
-    SeccompMode, StringEnum, TaskAssignment, v4, v6,
+    SeccompMode, StringEnum, TaskAssignment, netip, v4, v6,
 };
 use skep_template::TemplateValues;
 use skep_template::spec::expand_spec;
@@ -233,6 +233,10 @@ fn host_config(
     // The spec's DNS settings also take effect on overlay networks. There, Skep's DNS server forwards queries
     // for names outside the swarm to the Engine's embedded resolver, which uses these settings.
     let mut dns = spec.dns.clone().unwrap_or_default();
+    // The API accepts an empty name server, and hides an invalid one from a restored backup. The Engine would
+    // refuse to start the container with either.
+    dns.nameservers
+        .retain(|server| !server.is_empty() && netip::is_addr(server));
     dns.nameservers
         .extend(context.docker_upstream.map(|address| address.to_string()));
     let devices = devices::devices(spec, context)?;

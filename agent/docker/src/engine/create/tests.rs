@@ -168,7 +168,7 @@ fn options_reach_the_engine() {
     let container = &mut task.spec.container;
     container.oom_score_adj = 100;
     container.dns = Some(DnsConfig {
-        nameservers: vec!["9.9.9.9".into()],
+        nameservers: vec![String::new(), "9.9.9.9".into(), "pihole".into()],
         ..DnsConfig::default()
     });
     container.privileges = Some(Privileges {
