@@ -106,7 +106,15 @@ async fn prepare_network(
         .await
         .is_err()
     {
-        return Err(error(503, "the data plane of this node does not follow"));
+        let mut parts = vec!["the network of this node is not up to date".to_string()];
+        parts.extend(
+            network
+                .problems()
+                .borrow()
+                .iter()
+                .map(|problem| problem.text.clone()),
+        );
+        return Err(error(503, parts.join("; ")));
     }
     let engine_id = network
         .ensure_local_network(assignment)
