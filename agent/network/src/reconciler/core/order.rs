@@ -7,7 +7,8 @@
 //! - A task whose host ports have an allow list, or are subject to bans, starts only when the steps in
 //!   [`PORT_RULES`] have succeeded, too.
 //! - A step that fails leaves its old rules in the kernel. No step that enforces policy, allow lists or bans
-//!   needs another step, so no unrelated failure delays a stricter rule.
+//!   needs another step, so no unrelated failure holds back a stricter rule. Steps run one at a time,
+//!   though: an `nft` that hangs delays the next pass until its timeout.
 //! - Encryption depends on no step. The eBPF programs send an encrypted network's packets into the tunnel or
 //!   drop them. The driver waits for the tunnel before a container joins such a network.
 
