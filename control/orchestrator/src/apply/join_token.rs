@@ -50,7 +50,7 @@ pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &JoinTokenId) -> 
     let mut tokens = valid_tokens(state, at);
     let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
         return Err(failed_precondition(
-            "the join token has expired or was used up: create a new one with skep swarm token",
+            "the join token has expired or was used up: create a new one with 'skep swarm token create'",
         ));
     };
     if let Some(left) = &mut token.uses_left {
