@@ -171,3 +171,18 @@ fn rollback_does_not_wait_for_slot_that_is_up_to_date() {
     ];
     assert_eq!(case.run(), UpdateState::RollbackPaused);
 }
+
+/// A slot's new task is lost with its node after a label has changed, and may not restart. The slot is up to
+/// date, so as in Swarm, the second update goes on without it.
+#[test]
+fn update_does_not_wait_for_slot_that_gets_no_task() {
+    let mut case = Scenario::plain(2);
+    case.nodes = 3;
+    case.restart.condition = RestartCondition::None.into();
+    case.courses = vec![TaskBehaviour::FailsAfter(13)];
+    case.disturbances = vec![
+        (1, 0, Disturbance::Update(Edit::Label)),
+        (3, 0, Disturbance::State(NodeState::Down)),
+    ];
+    assert_eq!(case.run(), UpdateState::Paused);
+}

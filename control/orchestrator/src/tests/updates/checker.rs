@@ -199,6 +199,15 @@ impl UpdateChecker {
             // In a slot that this update replaces, ignore the failures that belong to earlier updates.
             let first = match self.outdated.contains(*home) {
                 true => self.before.max(**before),
+                // The slot is up to date, and the restart policy gives it no task. Nothing is left to wait for.
+                false
+                    if !state
+                        .tasks
+                        .values()
+                        .any(|t| slot_of(t) == **home && should_run(t)) =>
+                {
+                    return false;
+                }
                 false => **before,
             };
             let mut since = self.lives[first..].iter().filter(|life| life.home == **home);
