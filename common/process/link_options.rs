@@ -9,6 +9,7 @@ pub fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=Cargo.toml");
     if env::var("PROFILE")? == "release" && env::var("DEBUG")? == "false" {
         drop_unwind_tables()?;
+        fold_identical_code()?;
     }
     Ok(())
 }
@@ -24,5 +25,15 @@ fn drop_unwind_tables() -> Result<(), Box<dyn Error>> {
     )?;
     println!("cargo::rustc-link-arg-bins=-Wl,--no-eh-frame-hdr");
     println!("cargo::rustc-link-arg-bins=-T{}", script.display());
+    Ok(())
+}
+
+/// Each crate has its own copies of the generic functions that it uses. The linker can keep one of each, because
+/// Rust does not promise that functions have distinct addresses. Only lld does this, and rustc uses lld only on
+/// x86-64.
+fn fold_identical_code() -> Result<(), Box<dyn Error>> {
+    if env::var("TARGET")? == "x86_64-unknown-linux-gnu" {
+        println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
+    }
     Ok(())
 }
