@@ -54,7 +54,6 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::raft::group::Group;
-use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
 use consistency_check::Audit;
 use dispatcher::{Dispatcher, NodeEvent};
@@ -95,17 +94,13 @@ impl Drop for TermGuard<'_> {
 }
 
 impl LeaderRunner {
-    pub fn new(proposer: Arc<Proposer>, heartbeats: Arc<Heartbeats>) -> LeaderRunner {
+    pub fn new(proposer: Arc<Proposer>) -> LeaderRunner {
         let group = proposer.group().clone();
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let dispatcher = Arc::new(Dispatcher::new(sender, group.clock().clone()));
-        let members = Arc::new(Members::new(
-            proposer.clone(),
-            heartbeats.clone(),
-            dispatcher.clone(),
-        ));
+        let members = Arc::new(Members::new(proposer.clone(), dispatcher.clone()));
         LeaderRunner {
-            joins: Arc::new(Joins::new(group.clone(), heartbeats, members.clone())),
+            joins: Arc::new(Joins::new(group.clone(), members.clone())),
             audit: Arc::new(Audit::new(proposer.clone(), members.clone())),
             events: Arc::new(Mutex::new(events)),
             is_leading: watch::Sender::new(false),

@@ -1,20 +1,19 @@
-//! Raft: the managers' replicated log. Three types build on each other:
+//! Raft: the managers' replicated log. Two types build on each other:
 //!
 //! | type | what it does |
 //! |---|---|
 //! | [`group::Group`] | runs the Raft core, and tracks the members and the leader |
-//! | [`heartbeat::Heartbeats`] | sends the leader's heartbeats, and tracks who acknowledges them |
-//! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
+//! | [`propose::Proposer`] | writes and reads through the leader |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
-//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type
-//!   parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a
-//!   manager stopped).
+//! - Foundations: [`timing`], [`thread`] (where the Raft core runs), [`types`] and [`term`] (openraft's type
+//!   parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`quorum`],
+//!   [`halt`] (why a manager stopped).
 //! - On disk: [`store_encryption`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its
 //!   snapshot), [`store`] (opens them all), [`restored_store`] (the store of a restored backup),
 //!   [`snapshot_trigger`] (when to take a snapshot).
 //! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`append_limit`],
-//!   [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses),
+//!   [`election`] (when to campaign), [`quorum_check`] (who responds before a membership change),
 //!   [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's
 //!   progress), [`peer_health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all
 //!   addresses have changed).
@@ -34,10 +33,7 @@ pub mod election;
 pub mod group;
 pub mod halt;
 pub mod handlers;
-pub mod heartbeat;
-pub mod heartbeat_rounds;
 pub mod high_water_mark;
-pub mod leader_lease;
 pub mod leader_transfer;
 pub mod log;
 pub mod log_divergence;
@@ -46,17 +42,20 @@ pub mod network;
 pub mod peer_discovery;
 pub mod peer_health;
 pub mod propose;
+pub mod quorum;
+pub mod quorum_check;
 pub mod record;
 pub mod request_ids;
 pub mod request_validation;
 pub mod restored_store;
 pub mod rollback_detection;
-pub mod runtime;
 pub mod simulation_hooks;
 pub mod snapshot_trigger;
 pub mod state_hash;
 pub mod state_machine;
 pub mod store;
 pub mod store_encryption;
+pub mod term;
+pub mod thread;
 pub mod timing;
 pub mod types;

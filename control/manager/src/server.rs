@@ -24,7 +24,6 @@ use tonic::{Status, Streaming};
 use crate::leader::LeaderRunner;
 use crate::node_requests::NodeRequests;
 use crate::raft::group::Group;
-use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
 use crate::rpc::connection_gate::Gate;
 use admission::AdmissionControl;
@@ -40,7 +39,6 @@ pub use listener::{ServerError, bind, serve};
 /// State shared by the gRPC services. Each service is implemented on this type, in its own file in `server/`.
 pub struct ServerState {
     pub group: Arc<Group>,
-    pub heartbeats: Arc<Heartbeats>,
     pub proposer: Arc<Proposer>,
     pub node_requests: Arc<NodeRequests>,
     pub leader_runner: Arc<LeaderRunner>,

@@ -5,7 +5,6 @@ mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_api::NodeDaemon;
@@ -18,12 +17,6 @@ use skep_sim::scheduler::Process;
 use crate::kernel::{self, HostId};
 use states::States;
 pub use states::stamp_of;
-
-/// Once the successor leads, a leader transfer waits at most this long for the successor's response
-/// (`control/manager/src/raft/leader_transfer.rs`).
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A manager takes a step in this time. A longer gap between two steps is a pause of its process.
-const MAX_STEP_GAP: Duration = Duration::from_millis(250);
 
 type RaftId = u64;
 
@@ -51,11 +44,7 @@ struct WatchedManager {
     process: Process,
     host: HostId,
     witness: Inspector,
-    /// The last Raft status, and its time.
-    last: Option<(Duration, RaftStatus)>,
-    /// During a leader transfer: the last index in the manager's log at the start, and how long it has had
-    /// later entries.
-    yielding: Option<(u64, Duration)>,
+    last: Option<RaftStatus>,
 }
 
 #[derive(Default)]
@@ -73,7 +62,6 @@ pub fn watch(witness: Inspector) {
         host,
         witness,
         last: None,
-        yielding: None,
     });
 }
 
@@ -120,7 +108,7 @@ pub fn voters() -> BTreeSet<RaftId> {
 pub fn raft_status(host: HostId) -> Option<RaftStatus> {
     let checks = CHECKS.lock();
     let watched = checks.managers.iter().rfind(|watched| watched.host == host)?;
-    watched.last.as_ref().map(|(_, status)| status.clone())
+    watched.last.clone()
 }
 
 pub fn inspectors() -> Vec<Inspector> {
@@ -132,60 +120,31 @@ pub fn inspectors() -> Vec<Inspector> {
         .collect()
 }
 
-impl WatchedManager {
-    /// A leader writes nothing during a hand-over, so a later entry is from the next leader. `passed`: the
-    /// time since the last step.
-    fn check_hand_over(&mut self, status: &RaftStatus, passed: Duration) {
-        if !status.is_transferring {
-            self.yielding = None;
-            return;
-        }
-        let (last, overdue) = self.yielding.get_or_insert((status.last_index, Duration::ZERO));
-        if status.state.index > *last {
-            *overdue += passed;
-        }
-        assert!(
-            *overdue <= TRANSFER_TIMEOUT + MAX_STEP_GAP,
-            "the hand-over of manager {} does not end",
-            status.raft_id
-        );
-    }
-}
-
 impl Checks {
     /// Checks one manager. Returns false if the manager is gone.
     fn check_manager(&mut self, watched: &mut WatchedManager) -> bool {
         let Some(status) = watched.witness.status() else {
             return false;
         };
-        let now = kernel::now();
         let id = status.raft_id;
-        let last = watched.last.replace((now, status.clone()));
+        let last = watched.last.replace(status.clone());
         assert_eq!(status.halted, None, "manager {id} has stopped");
         assert!(
             !status.is_rolled_back || self.set_back.contains(&id),
             "manager {id} has lost entries"
         );
-        watched.check_hand_over(
-            &status,
-            last.as_ref()
-                .map_or(MAX_STEP_GAP, |(at, _)| MAX_STEP_GAP.min(now - *at)),
-        );
         if status.is_leader {
             let first = self.leaders.entry(status.term).or_insert(id);
             assert_eq!(*first, id, "term {} has two leaders", status.term);
         }
-        self.check_progress(
-            &status,
-            last.as_ref().is_none_or(|(_, last)| last.voters.is_empty()),
-        );
+        self.check_progress(&status, last.as_ref().is_none_or(|last| last.voters.is_empty()));
         if last
             .as_ref()
-            .is_none_or(|(_, last)| last.membership_log_id != status.membership_log_id)
+            .is_none_or(|last| last.membership_log_id != status.membership_log_id)
         {
             self.check_members(&status);
         }
-        if last.is_none_or(|(_, last)| !Arc::ptr_eq(&last.state, &status.state)) {
+        if last.is_none_or(|last| !Arc::ptr_eq(&last.state, &status.state)) {
             self.states.check(&status.state);
         }
         true

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use skep_model::*;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::dispatcher::Dispatcher;
 use crate::raft::group::Group;
-use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::{LAST_MANAGER, LOSS_OF_QUORUM, Proposer};
+use crate::raft::quorum_check::reachable_for_removal;
 use crate::raft::types::Member;
 
 /// How long a change may take to commit.
@@ -56,7 +56,6 @@ impl MemberError {
 /// Changes the members of the Raft group, on the leader.
 pub struct Members {
     group: Arc<Group>,
-    heartbeats: Arc<Heartbeats>,
     proposer: Arc<Proposer>,
     dispatcher: Arc<Dispatcher>,
     /// Serializes changes of the Raft membership.
@@ -64,10 +63,9 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn new(proposer: Arc<Proposer>, heartbeats: Arc<Heartbeats>, dispatcher: Arc<Dispatcher>) -> Members {
+    pub fn new(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) -> Members {
         Members {
             group: proposer.group().clone(),
-            heartbeats,
             proposer,
             dispatcher,
             changes: Mutex::default(),
@@ -95,9 +93,7 @@ impl Members {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(MemberError::NotLeading)
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
-                Err(MemberError::Change(error.to_string()))
-            }
+            Ok(Err(RaftError::APIError(error))) => Err(MemberError::Change(error.to_string())),
             Ok(Err(RaftError::Fatal(_))) => Err(MemberError::Stopped),
         }
     }
@@ -124,7 +120,7 @@ impl Members {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
         }
-        let reachable = self.heartbeats.reachable_for_removal(raft_id).await;
+        let reachable = reachable_for_removal(&self.group, raft_id).await;
         if self.group.keeps_quorum(raft_id, &reachable) {
             return Ok(());
         }

@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 use super::member_removal::{MemberError, Members};
 use crate::raft::catch_up::{bytes_to_copy, wait_caught_up};
 use crate::raft::group::Group;
-use crate::raft::heartbeat::Heartbeats;
 use crate::raft::network::rpc_timeout;
+use crate::raft::quorum_check::can_add;
 use crate::raft::types::Member;
 
 /// How long a new manager may take to respond at its advertised address.
@@ -98,16 +98,14 @@ fn unreachable_error(member: &Member) -> MemberError {
 /// Adds new managers, on the leader.
 pub struct Joins {
     group: Arc<Group>,
-    heartbeats: Arc<Heartbeats>,
     members: Arc<Members>,
     attempts: Attempts,
 }
 
 impl Joins {
-    pub fn new(group: Arc<Group>, heartbeats: Arc<Heartbeats>, members: Arc<Members>) -> Joins {
+    pub fn new(group: Arc<Group>, members: Arc<Members>) -> Joins {
         Joins {
             group,
-            heartbeats,
             members,
             attempts: Attempts::default(),
         }
@@ -160,7 +158,7 @@ impl Joins {
         if timeout(CATCH_UP_WAIT, wait_caught_up(&self.group, raft_id)).await == Ok(true) {
             let _guard = self.members.lock_changes().await;
             self.check_still_manager(node)?;
-            if self.heartbeats.can_add(raft_id).await {
+            if can_add(&self.group, raft_id).await {
                 self.members
                     .change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
                     .await?;

@@ -1,22 +1,16 @@
 //! Limits the size of the next append to one member, like TCP's slow start. An append counts as progress only
 //! once the member has confirmed all of it, so a member behind a slow link needs small appends.
 
-/// The limit that [`AppendLimit::restart`] sets, in bytes. The slowest supported link transfers this much in
-/// one second.
+/// The first limit, in bytes. The slowest supported link transfers this much in one second.
 const INITIAL_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub struct AppendLimit(u64);
 
 impl AppendLimit {
-    pub const NONE: AppendLimit = AppendLimit(u64::MAX);
-
-    /// Resets the limit to its small initial value. Call this when the member's log is empty: a joining
-    /// member's progress is visible only after each complete append. Also call this after a large append has
-    /// failed, because on a slow link a retry of the same size would time out again.
-    pub fn restart(&mut self) {
-        self.0 = INITIAL_BYTES;
-    }
+    /// The limit of a new connection. It also applies after a large append has failed, because on a slow link
+    /// a retry of the same size would time out again.
+    pub const INITIAL: AppendLimit = AppendLimit(INITIAL_BYTES);
 
     /// Doubles the limit. Call this when the member confirms an append that was truncated to the limit.
     pub fn grow(&mut self) {
@@ -42,22 +36,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_doubles_and_restarts() {
+    fn the_limit_doubles() {
         let sizes = [20_000; 50];
-        let mut limit = AppendLimit::NONE;
-        assert_eq!(limit.count(sizes), 50);
-        limit.restart();
+        let mut limit = AppendLimit::INITIAL;
         assert_eq!(limit.count(sizes), 3);
         limit.grow();
         assert_eq!(limit.count(sizes), 6);
-        limit.restart();
-        assert_eq!(limit.count(sizes), 3);
     }
 
     #[test]
     fn an_entry_above_the_limit_is_sent_alone() {
-        let mut limit = AppendLimit::NONE;
-        limit.restart();
+        let limit = AppendLimit::INITIAL;
         assert_eq!(limit.count([1 << 20, 1]), 1);
         assert_eq!(limit.count([]), 0);
     }

@@ -1,6 +1,6 @@
 //! Combines the commands that are waiting on the leader into one log entry, so that they share one disk
-//! commit. openraft waits for the disk after every entry, so each command would otherwise need its own
-//! fsyncs. `batch.rs` defines the entry.
+//! commit. `batch.rs` defines the entry. openraft itself accepts entries faster than a disk can store them,
+//! so this queue is also what limits the number of entries in memory.
 //!
 //! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it
 //! is written at once.
@@ -8,11 +8,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use openraft::error::RaftError;
+use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::batch::pack;
+use super::state_machine::Raft;
 use super::types::*;
 
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -24,6 +25,8 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 pub enum WriteError {
     /// This manager is not the leader. The command was not applied.
     NotLeader,
+    /// The next leader has replaced the entry in this log. Another manager may still commit it.
+    Discarded,
     /// The Raft core has stopped. The command may or may not have been applied.
     Stopped,
 }
@@ -43,18 +46,20 @@ impl Core for Raft {
     async fn commit(&self, proposal: Proposal) -> Result<ApplyResponse, WriteError> {
         match self.client_write(proposal).await {
             Ok(response) => Ok(response.data),
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(WriteError::Discarded),
             Err(RaftError::APIError(_)) => Err(WriteError::NotLeader),
             Err(RaftError::Fatal(_)) => Err(WriteError::Stopped),
         }
     }
 
     fn term(&self) -> u64 {
-        self.metrics().borrow().current_term
+        self.metrics().borrow_watched().current_term.0
     }
 
     async fn wait_for_step_down(&self, term: u64) {
         let mut metrics = self.metrics();
-        let ended = metrics.wait_for(|metrics| metrics.current_term != term || !metrics.state.is_leader());
+        let ended =
+            metrics.wait_until(|metrics| metrics.current_term.0 != term || !metrics.state.is_leader());
         // A closed channel means that the core has stopped, which also ends the leadership.
         drop(ended.await);
     }

@@ -7,11 +7,12 @@ use tokio::time::Instant;
 
 use super::group::Group;
 use super::timing::MIN_ELECTION_TIMEOUT;
+use super::types::WatchReceiver;
 
 /// The last entry that a member has confirmed to this leader.
 fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
     let metrics = group.raft().metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
 }
 
@@ -38,7 +39,7 @@ pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
 /// snapshot is needed, because the log still has all entries.
 fn snapshot_end(group: &Group) -> Option<u64> {
     let metrics = group.raft().metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     metrics.purged.and(metrics.snapshot).map(|id| id.index)
 }
 
@@ -60,7 +61,7 @@ pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
         };
         (raft_id, (copied_bytes * 100 / total).min(99) as u32)
     };
-    group.membership().learner_ids().map(copied).collect()
+    group.membership().non_write_voter_ids().map(copied).collect()
 }
 
 /// Whether the membership in this member's own log includes this member, as a learner or a voter. A leader

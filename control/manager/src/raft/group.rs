@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Config, ConfigError, SnapshotPolicy};
+use openraft::errors::{ClientWriteError, Fatal, RaftError};
+use openraft::{ChangeMembers, Config, ConfigError, Instant as _, SnapshotPolicy};
 use parking_lot::Mutex;
 use skep_common::chain;
 use skep_common::watch_channel::publish;
@@ -17,12 +17,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::halt::Halt;
-use super::heartbeat_rounds::{is_quorum, keeps_quorum};
-use super::leader_lease::LeaderLease;
 use super::log_history::History;
 use super::network::Peers;
+use super::quorum::{acked_members, is_quorum, keeps_quorum};
+use super::state_machine::Raft;
 use super::store::{GroupError, StoreOptions};
-use super::timing::{CORE_LEASE, EMPTY_APPEND_INTERVAL, KEEP_ENTRIES, LEASE};
+use super::thread::RaftThread;
+use super::timing::{HEARTBEAT_INTERVAL, KEEP_ENTRIES, LEASE};
 use super::types::*;
 use crate::clock::{Clock, SwarmClock};
 use crate::rpc::wire::StateHash;
@@ -57,16 +58,17 @@ pub struct LogStats {
     pub snapshot: u64,
 }
 
-/// This manager as a member of the Raft group. Heartbeats ([`super::heartbeat::Heartbeats`]) and proposals
-/// ([`super::propose::Proposer`]) build on it.
+/// This manager as a member of the Raft group. [`super::propose::Proposer`] builds on it.
 pub struct Group {
     raft: Raft,
+    thread: RaftThread,
     raft_id: u64,
     node_id: NodeId,
     clock: Arc<SwarmClock>,
     peers: Arc<Peers>,
     history: History,
-    lease: LeaderLease,
+    /// The vote of the leader, if its last request said that it has no quorum.
+    leader_without_quorum: Mutex<Option<Vote>>,
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
     leader: watch::Sender<Option<Leader>>,
@@ -86,24 +88,25 @@ impl Group {
         clock: Clock,
         store: StoreOptions,
     ) -> Result<Arc<Group>, GroupError> {
-        let (log, machine, high_water_mark, lease) =
-            store.open(directory, cluster_id, node_id, raft_id).await?;
+        let (log, machine, high_water_mark) = store.open(directory, cluster_id, node_id, raft_id).await?;
         let state = machine.subscribe();
         let halt = log.halt();
         let history = History::new(high_water_mark, &machine, log.weak_reader());
         let config = Arc::new(config().map_err(GroupError::Config)?);
-        let raft = Raft::new(raft_id, config, peers.clone(), log, machine)
-            .await
-            .map_err(|error| GroupError::Stopped(Box::new(error)))?;
+        let thread = RaftThread::start().map_err(GroupError::Thread)?;
+        let starting = thread.spawn(Raft::new(raft_id, config, peers.clone(), log, machine));
+        let raft = starting.await.map_err(GroupError::Task)?;
+        let raft = raft.map_err(|error| GroupError::Stopped(Box::new(error)))?;
         history.check_high_water_mark();
         Ok(Arc::new(Group {
             raft,
+            thread,
             raft_id,
             node_id: node_id.clone(),
             clock: Arc::new(SwarmClock::new(clock)),
             peers,
             history,
-            lease,
+            leader_without_quorum: Mutex::new(None),
             halt,
             state,
             leader: watch::channel(None).0,
@@ -119,7 +122,7 @@ impl Group {
 
     /// Ends the Raft core, if it still runs.
     pub async fn shut_down(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(error = %chain(&error), "the Raft core did not shut down cleanly");
         }
     }
@@ -129,14 +132,14 @@ impl Group {
     pub async fn watch_store(self: Arc<Self>) {
         let mut halted = self.halted();
         let mut metrics = self.raft.metrics();
-        let broken = metrics.wait_for(|metrics| metrics.running_state.is_err());
+        let broken = metrics.wait_until(|metrics| metrics.running_state.is_err());
         let fatal = tokio::select! {
-            Ok(metrics) = broken => metrics.running_state.clone().err(),
+            Ok(metrics) = broken => metrics.running_state.err(),
             _ = halted.wait_for(Option::is_some) => None,
         };
         match fatal {
             // The snapshot or the log could not be read or written.
-            Some(openraft::error::Fatal::StorageError(error)) => {
+            Some(Fatal::StorageError(error)) => {
                 self.halt.temporarily(format!("its store does not work: {error}"));
             }
             Some(_) => {}
@@ -148,7 +151,7 @@ impl Group {
     pub(super) async fn stopped(&self) {
         let mut metrics = self.raft.metrics();
         // A closed channel also means that the core has ended.
-        drop(metrics.wait_for(|metrics| metrics.running_state.is_err()).await);
+        drop(metrics.wait_until(|metrics| metrics.running_state.is_err()).await);
     }
 
     /// Whether this member stopped because its disk was not writable. It can then be restarted.
@@ -191,8 +194,8 @@ impl Group {
         &self.clock
     }
 
-    pub(super) fn lease(&self) -> &LeaderLease {
-        &self.lease
+    pub fn thread(&self) -> &RaftThread {
+        &self.thread
     }
 
     pub(super) fn history(&self) -> &History {
@@ -225,36 +228,47 @@ impl Group {
     /// Whether this member is the leader, and a quorum has acknowledged it within `period`.
     pub fn has_quorum_within(&self, period: Duration) -> bool {
         let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         if metrics.running_state.is_err()
             || !metrics.state.is_leader()
             || metrics.current_leader != Some(self.raft_id())
         {
             return false;
         }
-        let acknowledged = self.peers().acked_members(metrics.current_term, period);
-        let acked: BTreeSet<u64> = acknowledged.into_iter().chain([self.raft_id()]).collect();
+        let acked = acked_members(&metrics, |sent| sent.elapsed() <= period);
         is_quorum(metrics.membership_config.membership().get_joint_config(), &acked)
     }
 
-    /// Whether this member is the leader, or had contact with a leader within the lease.
+    /// Whether a leader has contacted this member within the lease.
     pub fn has_leader_contact(&self) -> bool {
-        self.is_leader() || self.lease.has_contact_within(LEASE)
+        let contact = self.raft.metrics().borrow_watched().last_leader_contact;
+        contact.is_some_and(|at| at.elapsed() < LEASE)
+    }
+
+    /// Whether this member is a leader with a quorum, or follows one.
+    pub(super) fn has_leader(&self) -> bool {
+        let vote = self.raft.metrics().borrow_watched().vote;
+        self.is_leader() || (self.has_leader_contact() && *self.leader_without_quorum.lock() != Some(vote))
+    }
+
+    /// Records whether the leader with this vote says that it has lost its quorum.
+    pub(super) fn record_leader_quorum(&self, leader: Vote, lacks_quorum: bool) {
+        *self.leader_without_quorum.lock() = lacks_quorum.then_some(leader);
     }
 
     pub fn term(&self) -> u64 {
-        self.raft.metrics().borrow().current_term
+        self.raft.metrics().borrow_watched().current_term.0
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
-        self.raft.data_metrics().borrow().last_log
+        self.raft.data_metrics().borrow_watched().last_log
     }
 
     /// The membership as this member knows it.
     pub fn membership(&self) -> Membership {
         self.raft
             .metrics()
-            .borrow()
+            .borrow_watched()
             .membership_config
             .membership()
             .clone()
@@ -284,7 +298,7 @@ impl Group {
     pub async fn change_members(
         &self,
         change: ChangeMembers<u64, Member>,
-    ) -> Result<(), RaftError<u64, ClientWriteError<u64, Member>>> {
+    ) -> Result<(), RaftError<TypeConfig, ClientWriteError<TypeConfig>>> {
         self.raft.change_membership(change, false).await.map(drop)
     }
 
@@ -303,9 +317,9 @@ impl Group {
 
     pub fn log_stats(&self) -> LogStats {
         let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         LogStats {
-            term: metrics.current_term,
+            term: metrics.current_term.0,
             last: self.last_log_id().map_or(0, |id| id.index),
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot: metrics.snapshot.map_or(0, |id| id.index),
@@ -313,17 +327,11 @@ impl Group {
     }
 
     fn current_leader(&self) -> Option<Leader> {
-        let leader_term = if self.is_leader() {
-            None
-        } else {
-            Some(self.lease.leader_within(LEASE)?)
-        };
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        if leader_term.is_some_and(|term| term != metrics.current_term) {
-            // A leader has contacted this member, but openraft is not in that leader's term yet.
+        if !self.has_leader() {
             return None;
         }
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
         let raft_id = metrics.current_leader?;
         let member = metrics.membership_config.membership().get_node(&raft_id)?;
         Some(Leader {
@@ -333,16 +341,23 @@ impl Group {
         })
     }
 
-    /// Keeps [`Group::leader`] up to date, both on every metrics change and periodically.
+    /// Keeps [`Group::leader`] up to date, both on every metrics change and periodically. On the leader, also
+    /// decides when the followers are told that the quorum is lost.
     pub async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
+        let mut quorum_seen_at = Instant::now();
         loop {
             let current = self.current_leader();
             if current.is_some() {
                 *self.leader_seen_at.lock() = Instant::now();
             }
             publish(&self.leader, current);
-            if let Ok(Err(_)) = tokio::time::timeout(EMPTY_APPEND_INTERVAL, metrics.changed()).await {
+            let leads = metrics.borrow_watched().state.is_leader();
+            if !leads || self.is_leader() {
+                quorum_seen_at = Instant::now();
+            }
+            self.peers.set_lacks_quorum(quorum_seen_at.elapsed() > LEASE);
+            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT_INTERVAL, metrics.changed()).await {
                 self.leader.send_replace(None);
                 return;
             }
@@ -359,16 +374,22 @@ fn config() -> Result<Config, Box<ConfigError>> {
     let millis = |duration: Duration| duration.as_millis() as u64;
     Config {
         cluster_name: "swarm".to_string(),
-        heartbeat_interval: millis(EMPTY_APPEND_INTERVAL),
-        // openraft uses its max election timeout as its leader lease. These timeouts have no other effect,
-        // because openraft's own elections are disabled.
-        election_timeout_min: millis(CORE_LEASE) - 1,
-        election_timeout_max: millis(CORE_LEASE),
+        heartbeat_interval: millis(HEARTBEAT_INTERVAL),
+        // openraft uses its max election timeout as the leader lease. A leadership transfer times out after
+        // an election timeout.
+        election_timeout_min: millis(LEASE) - 1,
+        election_timeout_max: millis(LEASE),
+        // `election.rs` starts the elections, also for a former leader.
+        enable_elect: false,
+        enable_leader_restore: Some(false),
+        enable_pre_vote: Some(true),
+        // `request_validation.rs` ends the term if a member has lost entries. Should a loss escape that
+        // check, the leader sends the entries again.
+        allow_log_reversion: Some(true),
         max_payload_entries: 256,
         // `snapshot_trigger.rs` triggers snapshots, because the interval is a swarm setting that may change.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_ENTRIES,
-        enable_elect: false,
         ..Config::default()
     }
     .validate()

@@ -1,77 +1,82 @@
-//! Handles the Raft requests of other managers: entries, snapshots, votes and heartbeats. Decides when this
-//! manager refuses its vote. `server/raft.rs` checks the sender, and `network.rs` is the sending side.
+//! Handles the Raft requests of other managers: entries, heartbeats, snapshots, votes and leadership
+//! transfers. `server/raft.rs` checks the sender, and `network/connection.rs` is the sending side.
 
 use std::time::Duration;
 
-use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest as RaftVoteRequest};
+use openraft::raft::{self, AppendEntriesRequest, AppendError};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::group::Group;
 use super::request_validation::{Admission, admit_append, stopped_status};
-use super::timing::LEASE;
 use super::types::*;
 use crate::rpc::wire::*;
 
+/// How long a heartbeat waits for the Raft core, which does not respond while it stores a vote or a snapshot.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(400);
+
 pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendResponse, Status> {
-    let vote = request.vote.unwrap_or_default();
-    let term = vote.term;
+    let vote = Vote::from(request.vote.unwrap_or_default());
     let admission = admit_append(group, &request).await?;
     let rpc = match admission {
         Admission::Pass => AppendEntriesRequest {
-            vote: vote.into(),
+            vote,
             prev_log_id: request.prev.map(Into::into),
             entries: request.entries.into_iter().map(Into::into).collect(),
             leader_commit: request.commit.map(Into::into),
         },
         // The logs conflict, so pass the request to openraft without its entries, as a mere heartbeat.
         Admission::Conflict => AppendEntriesRequest {
-            vote: vote.into(),
+            vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         },
     };
-    let response = group.raft().append_entries(rpc).await.map_err(stopped_status)?;
-    if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-        group.lease().record_contact(term);
+    let result = group.raft().append_entries(rpc).await.map_err(stopped_status)?;
+    if !matches!(result, Err(AppendError::HigherVote(_))) {
+        group.record_leader_quorum(vote, request.lacks_quorum);
     }
-    let outcome = match response {
-        AppendEntriesResponse::Success if admission == Admission::Conflict => AppendOutcome::Conflict(()),
-        AppendEntriesResponse::Success => AppendOutcome::Success(()),
-        AppendEntriesResponse::PartialSuccess(matching) => AppendOutcome::Partial(PartialSuccess {
-            matching: matching.map(Into::into),
+    let outcome = match result {
+        Ok(_) if admission == Admission::Conflict => AppendOutcome::Conflict(Conflict::default()),
+        Ok(_) => AppendOutcome::Success(()),
+        Err(AppendError::Conflict { hint, .. }) => AppendOutcome::Conflict(Conflict {
+            hint: hint.map(|hint| ConflictHint {
+                log_ids: hint.log_ids.into_iter().map(Into::into).collect(),
+            }),
         }),
-        AppendEntriesResponse::Conflict => AppendOutcome::Conflict(()),
-        AppendEntriesResponse::HigherVote(vote) => AppendOutcome::HigherVote(vote.into()),
+        Err(AppendError::HigherVote(vote)) => AppendOutcome::HigherVote(vote.into()),
     };
     Ok(AppendResponse {
         outcome: Some(outcome),
     })
 }
 
-pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, Status> {
-    let vote = request.vote.unwrap_or_default();
-    let last = request.last_log_id.map(LogId::from);
-    // During a leadership transfer, a member may vote without waiting for the old leader's lease to expire.
-    let lease = if request.is_handed_over {
-        Duration::ZERO
-    } else {
-        LEASE
+/// Like [`append`], but also responds while the Raft core is busy. The leader then knows that this member is
+/// alive, and does not cancel the request that the core is working on.
+pub async fn heartbeat(group: &Group, request: AppendRequest) -> Result<AppendResponse, Status> {
+    let busy = AppendResponse {
+        outcome: Some(AppendOutcome::Busy(())),
     };
-    let is_leader = !request.is_handed_over && group.is_leader();
-    if !group.history().may_lead(last) || is_leader || !group.lease().try_release(vote.term, lease) {
-        return Ok(VoteResponse {
-            vote: Some(group.raft().metrics().borrow().vote.into()),
-            granted: false,
-            last_log_id: group.last_log_id().map(Into::into),
-        });
-    }
-    let rpc = RaftVoteRequest::new(vote.into(), request.last_log_id.map(Into::into));
-    let response = group.raft().vote(rpc).await.map_err(stopped_status)?;
-    if response.vote_granted {
-        group.lease().record_vote();
-    }
+    let response = timeout(BUSY_TIMEOUT, append(group, request)).await;
+    response.unwrap_or(Ok(busy))
+}
+
+/// Handles a vote or a pre-vote. Refuses a candidate that lacks an entry that is known to be committed.
+pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, Status> {
+    let rpc = raft::VoteRequest {
+        vote: request.vote.unwrap_or_default().into(),
+        last_log_id: request.last_log_id.map(Into::into),
+        leadership_transfer_from: request.transfer_from.map(Into::into),
+    };
+    let response = if !group.history().may_lead(rpc.last_log_id) {
+        let vote = group.raft().metrics().borrow_watched().vote;
+        raft::VoteResponse::new(vote, group.last_log_id(), false)
+    } else if request.is_pre_vote {
+        group.raft().pre_vote(rpc).await.map_err(stopped_status)?
+    } else {
+        group.raft().vote(rpc).await.map_err(stopped_status)?
+    };
     Ok(VoteResponse {
         vote: Some(response.vote.into()),
         granted: response.vote_granted,
@@ -86,10 +91,7 @@ pub async fn install_snapshot(
     meta: SnapshotMeta,
     data: Vec<u8>,
 ) -> Result<InstallSnapshotResponse, Status> {
-    let snapshot = Snapshot {
-        meta,
-        snapshot: Box::new(std::io::Cursor::new(data)),
-    };
+    let snapshot = Snapshot { meta, snapshot: data };
     let response = group
         .raft()
         .install_full_snapshot(vote, snapshot)
@@ -100,35 +102,22 @@ pub async fn install_snapshot(
     })
 }
 
-pub fn heartbeat(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse {
-    let is_running = group.raft().metrics().borrow().running_state.is_ok();
-    let is_accepted = is_running && group.lease().record_contact(request.term);
-    if is_accepted {
-        group.lease().record_quorum(request.term, request.lacks_quorum);
-    }
-    HeartbeatResponse {
-        accepted: is_accepted,
-    }
+/// Ends the leader's lease. If this member is the successor, it also campaigns. openraft ignores the request
+/// unless this member follows its sender.
+pub async fn transfer_leader(group: &Group, request: TransferLeaderRequest) -> Result<(), Status> {
+    let rpc = raft::TransferLeaderRequest::new(
+        request.vote.unwrap_or_default().into(),
+        request.successor,
+        request.last_log_id.map(Into::into),
+    );
+    let response = group.raft().handle_transfer_leader(rpc).await;
+    let response = response.map_err(stopped_status)?;
+    response.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
 }
 
-/// Handles a pre-vote request from the member `raft_id`.
-pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
-    let lease = group.lease();
-    // If this member would refuse its vote, respond as if it had a leader. The candidate then does not start
-    // a futile election.
-    let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
-    let has_leader = group.has_leader_contact() || refuses;
-    let last = group.last_log_id();
-    if let Some(candidate) = request.candidate
-        && !has_leader
-    {
-        let other = (candidate.last_log_id.map(Into::into), raft_id);
-        lease.defer_to_candidate(other, (last, group.raft_id()));
-    }
-    PreVoteResponse {
-        has_leader,
-        last_log_id: last.map(Into::into),
-        leader_lacks_quorum: !group.is_leader() && lease.leader_within(LEASE).is_none(),
+pub fn status(group: &Group) -> MemberStatus {
+    MemberStatus {
+        has_leader: group.has_leader(),
         committed: group.history().lineage.borrow().last().map(Into::into),
     }
 }

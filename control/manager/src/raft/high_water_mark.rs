@@ -9,12 +9,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft::CommittedLeaderId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skep_common::{chain, disk};
 
-use super::types::{LogId, Vote};
+use super::types::{LogId, Term, Vote, log_id};
 use crate::ca::identity::{IdentityError, write_private};
 
 /// Name of the high-water mark file in the node's state directory. The file is outside the Raft store, so it
@@ -138,8 +137,8 @@ impl HighWaterMark {
         // for a lost entry.
         committed.observe(
             written
-                .map(|record| log_id(&record))
-                .filter(|id| *id != LogId::default()),
+                .map(|record| log_id(record.term, record.leader, record.index))
+                .filter(|id| *id != log_id(0, 0, 0)),
         );
         HighWaterMark {
             path,
@@ -155,7 +154,7 @@ impl HighWaterMark {
     pub fn vote(&self) -> Option<Vote> {
         self.written
             .lock()
-            .map(|record| Vote::new(record.vote_term, record.vote_leader))
+            .map(|record| Vote::new(Term(record.vote_term), record.vote_leader))
     }
 
     /// Checks whether this manager has lost log entries. `last` is the current end of its log. If the
@@ -221,16 +220,16 @@ impl HighWaterMark {
     /// Fails if the file cannot be written. The old file is then kept.
     pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), HighWaterMarkError> {
         self.observe(entry);
-        let committed = self.committed().entry.unwrap_or_default();
+        let committed = self.committed().entry.unwrap_or(log_id(0, 0, 0));
         let mut written = self.written.lock();
         let own_before = written.map_or(0, |record| record.own_index);
         let record = MarkRecord {
             raft_id: self.raft_id,
-            term: committed.leader_id.term,
+            term: committed.leader_id.term.0,
             leader: committed.leader_id.node_id,
             index: committed.index,
             own_index: own_before.max(entry.map_or(0, |entry| entry.index)),
-            vote_term: vote.leader_id.term,
+            vote_term: vote.leader_id.term.0,
             vote_leader: vote.leader_id.node_id,
         };
         if *written == Some(record) {
@@ -241,10 +240,6 @@ impl HighWaterMark {
         *written = Some(record);
         Ok(())
     }
-}
-
-fn log_id(record: &MarkRecord) -> LogId {
-    LogId::new(CommittedLeaderId::new(record.term, record.leader), record.index)
 }
 
 fn parse(path: &Path, bytes: &[u8]) -> Option<MarkRecord> {
@@ -270,7 +265,7 @@ mod tests {
     use super::*;
 
     fn id(term: u64, index: u64) -> Option<LogId> {
-        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+        Some(log_id(term, 1, index))
     }
 
     #[test]
@@ -292,9 +287,9 @@ mod tests {
         let store = directory.path().join("raft");
         let mark = HighWaterMark::open(&store, 2, false);
         assert_eq!((mark.vote(), mark.committed()), (None, CommitPoint::default()));
-        mark.store(id(3, 7), &Vote::new(4, 1)).unwrap();
+        mark.store(id(3, 7), &Vote::new(Term(4), 1)).unwrap();
         let again = HighWaterMark::open(&store, 2, false);
-        assert_eq!(again.vote(), Some(Vote::new(4, 1)));
+        assert_eq!(again.vote(), Some(Vote::new(Term(4), 1)));
         assert!(again.committed().is_covered_by(id(3, 7)) && !again.committed().is_covered_by(id(3, 6)));
         assert_eq!(
             HighWaterMark::open(&store, 3, false).committed(),
@@ -313,7 +308,7 @@ mod tests {
         let store = directory.path().join("raft");
         let mark = HighWaterMark::open(&store, 2, false);
         mark.observe(id(3, 52));
-        mark.store(id(3, 49), &Vote::new(3, 1)).unwrap();
+        mark.store(id(3, 49), &Vote::new(Term(3), 1)).unwrap();
         let again = HighWaterMark::open(&store, 2, false);
         assert!(!again.committed().is_covered_by(id(3, 49)));
         assert_eq!(again.lost_entry(id(3, 49)), None);

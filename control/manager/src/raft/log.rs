@@ -3,6 +3,9 @@
 //!
 //! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges
 //! them. A failed commit stops the manager, because the contents of the disk are then unknown.
+//!
+//! The Raft core sends no heartbeats while it waits for this store. So appends and purges return before they
+//! are on disk.
 
 mod file;
 mod sizes;
@@ -13,22 +16,24 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
+use futures_util::{Stream, stream};
+use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
 use redb::DatabaseError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::halt::Halt;
 use super::record::*;
 use super::store_encryption::Sealer;
 use super::types::*;
-use tables::{Bounds, COMMITTED, Shared, VOTE};
+use tables::{Bounds, COMMITTED, PURGED, Shared, VOTE};
 use writer::{Op, Writer};
 
 pub use tables::{LogError, RECOVERY_HINT};
@@ -46,8 +51,6 @@ const MAX_APPEND_BYTES: u64 = 1 << 20;
 pub struct LogStore {
     shared: Arc<Shared>,
     writer: Arc<Writer>,
-    /// The last entry of the snapshot on disk. Only entries up to it may be purged.
-    snapshot_end: Option<watch::Receiver<Option<LogId>>>,
 }
 
 impl LogStore {
@@ -71,6 +74,7 @@ impl LogStore {
             pending: RwLock::new(BTreeMap::new()),
             committed: Mutex::new(None),
             tip: Mutex::new(None),
+            purged: Mutex::new(None),
             sizes: Mutex::default(),
             halt: Halt::default(),
             #[cfg(test)]
@@ -80,26 +84,14 @@ impl LogStore {
         if is_new {
             file::persist(path)?;
         }
+        *shared.purged.lock() = shared.meta::<LogIdRecord>(PURGED)?.map(LogId::from);
         shared.check()?;
         let committed = shared.meta::<LogIdRecord>(COMMITTED)?.map(LogId::from);
         *shared.committed.lock() = committed;
         *shared.tip.lock() = shared.last()?;
         let shared = Arc::new(shared);
         let writer = Arc::new(Writer::spawn(shared.clone()));
-        Ok(LogStore {
-            shared,
-            writer,
-            snapshot_end: None,
-        })
-    }
-
-    /// Makes every later purge wait until the snapshot on disk covers the purged entries.
-    ///
-    /// openraft 0.9 purges the log while it is still installing a snapshot from the leader. If a crash or a
-    /// full disk then prevented storing the snapshot, this manager would have neither the entries nor the
-    /// snapshot.
-    pub fn defer_purge_until_snapshot(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
-        self.snapshot_end = Some(snapshot_end);
+        Ok(LogStore { shared, writer })
     }
 
     /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has
@@ -117,8 +109,8 @@ impl LogStore {
         Self::open(path, sealer.clone(), true)
     }
 
-    /// Returns the id of the last entry that was purged from the log. Blocking.
-    pub fn purged(&self) -> Result<Option<LogId>, LogError> {
+    /// Returns the id of the last entry that was purged from the log.
+    pub fn purged(&self) -> Option<LogId> {
         self.shared.purged()
     }
 
@@ -144,25 +136,25 @@ impl LogStore {
     }
 
     fn state(&self) -> Result<LogState<TypeConfig>, LogError> {
-        let last_pending = self
-            .shared
-            .pending
-            .read()
-            .last_key_value()
-            .map(|(_, entry)| entry.log_id);
-        let last_log_id = match last_pending {
-            Some(id) => Some(id),
-            None => self.shared.last()?,
-        };
         Ok(LogState {
-            last_purged_log_id: self.shared.purged()?,
-            last_log_id,
+            last_purged_log_id: self.shared.purged(),
+            last_log_id: self.shared.last()?,
         })
+    }
+
+    /// Waits until the entries up to and including `index` are on disk.
+    async fn wait_until_written(&self, index: u64) -> Result<(), LogError> {
+        let mut commits = self.writer.commits.clone();
+        let written = commits.wait_for(|()| self.shared.first_unwritten().is_none_or(|first| first > index));
+        written.await.map(drop).map_err(|_| LogError::WriterGone)
     }
 
     /// Returns entries from the start of a range: as many as fit into `limit` bytes, but at least one. The
     /// disk is read on another thread.
     async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
+        // Purged entries stay on disk until the writer's next commit.
+        let kept = self.shared.purged().map_or(0, |id| id.index + 1);
+        let bounds = (Bound::Included(start_index(bounds).max(kept)), bounds.1);
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
@@ -209,11 +201,7 @@ fn extend_up_to<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator
 /// Whether the range is empty. Callers must check this, because `BTreeMap::range` and redb panic or fail on a
 /// range that ends before it starts.
 fn is_empty(bounds: Bounds) -> bool {
-    let start = match bounds.0 {
-        Bound::Included(index) => index,
-        Bound::Excluded(index) => index.saturating_add(1),
-        Bound::Unbounded => 0,
-    };
+    let start = start_index(bounds);
     match bounds.1 {
         Bound::Included(index) => start > index,
         Bound::Excluded(index) => start >= index,
@@ -221,69 +209,79 @@ fn is_empty(bounds: Bounds) -> bool {
     }
 }
 
-fn read_error(error: LogError) -> StorageError {
-    StorageIoError::read_logs(&error).into()
-}
-
-fn write_error(error: LogError) -> StorageError {
-    StorageIoError::write_logs(&error).into()
+fn start_index(bounds: Bounds) -> u64 {
+    match bounds.0 {
+        Bound::Included(index) => index,
+        Bound::Excluded(index) => index.saturating_add(1),
+        Bound::Unbounded => 0,
+    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<LogEntry>, StorageError> {
+    ) -> io::Result<Vec<LogEntry>> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        self.entries(bounds, u64::MAX).await.map_err(read_error)
+        Ok(self.entries(bounds, u64::MAX).await?)
+    }
+
+    /// Reads the entries to apply, and waits until they are on disk. A quorum without this member may have
+    /// committed them, and a crash must not lose an entry that this member has applied.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend {
+        let read = async {
+            let entries = self.try_get_log_entries(range).await?;
+            if let Some(last) = entries.last() {
+                self.wait_until_written(last.log_id.index).await?;
+            }
+            Ok(entries)
+        };
+        stream::iter(match read.await {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.vote()?)
     }
 
     /// Reads the entries for one append request to another member.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
-        let mut entries = self.entries(bounds, MAX_APPEND_BYTES).await.map_err(read_error)?;
-        // The first entries of the range may have been purged since openraft chose the range. In that case,
-        // return no entries, instead of entries that start after `start`.
-        if entries.first().is_some_and(|first| first.log_id.index != start) {
-            entries.clear();
-        }
-        Ok(entries)
+        Ok(self.entries(bounds, MAX_APPEND_BYTES).await?)
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        self.state().map_err(read_error)
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        Ok(self.state()?)
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
-        self.submit(|done| Op::Vote { vote, done })
-            .await
-            .map_err(|error| StorageIoError::write_vote(&error).into())
+        Ok(self.submit(|done| Op::Vote { vote, done }).await?)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        self.vote()
-            .map_err(|error| StorageIoError::read_vote(&error).into())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         *self.shared.committed.lock() = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(*self.shared.committed.lock())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -299,30 +297,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(last) = entries.last() {
             *self.shared.tip.lock() = Some(last.log_id);
         }
-        self.writer
-            .send(Op::Append { entries, callback })
-            .map_err(write_error)
+        Ok(self.writer.send(Op::Append { entries, callback })?)
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let from = log_id.index;
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |id| id.index + 1);
         self.shared.sizes.lock().truncate(from);
-        self.submit(|done| Op::Truncate { from, done })
-            .await
-            .map_err(write_error)
+        Ok(self.submit(|done| Op::Truncate { from, done }).await?)
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        if let Some(snapshot_end) = &mut self.snapshot_end {
-            let covers = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
-            if snapshot_end.wait_for(covers).await.is_err() {
-                return Err(write_error(LogError::NoSnapshot { index: log_id.index }));
-            }
-        }
-        self.shared.record_purge(log_id);
-        self.submit(|done| Op::Purge { upto: log_id, done })
-            .await
-            .map_err(write_error)
+    /// openraft calls this only once a snapshot with the entries is on disk. A crash may undo the purge.
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.shared.record_purge(upto);
+        Ok(self.writer.send(Op::Purge { upto })?)
     }
 }
 

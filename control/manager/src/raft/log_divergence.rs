@@ -82,13 +82,13 @@ impl Lineage {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::raft::types::log_id;
 
     fn id(term: u64, index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(term, 1), index)
+        log_id(term, 1, index)
     }
 
     fn lineage(terms: &[u64]) -> Lineage {

@@ -59,7 +59,10 @@ impl Health {
 
     /// The percentage of the data that a joining manager has. `None` if the manager is not a learner.
     pub fn join_progress(&self, raft_id: u64) -> Option<u32> {
-        self.group.membership().learner_ids().find(|id| *id == raft_id)?;
+        self.group
+            .membership()
+            .non_write_voter_ids()
+            .find(|id| *id == raft_id)?;
         let percent = if self.group.is_leader() {
             learner_progress(&self.group).get(&raft_id).copied()
         } else {

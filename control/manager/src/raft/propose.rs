@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::LinearizerOption;
+use openraft::errors::RaftError;
 use prost::Message;
 use skep_common::chain;
 use skep_model::*;
@@ -16,10 +17,10 @@ use tokio::time::{Instant, sleep};
 
 use super::batcher::{Batcher, WriteError};
 use super::group::{Group, Leader};
-use super::heartbeat::{Heartbeats, QUORUM_CHECK_TIMEOUT};
-use super::leader_transfer::LeaderTransfer;
+use super::leader_transfer::transfer_leadership;
+use super::quorum_check::{QUORUM_CHECK_TIMEOUT, reachable_for_removal};
 use super::request_ids::RequestIds;
-use super::types::*;
+use super::state_machine::Raft;
 use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
 
@@ -70,20 +71,16 @@ pub enum ControlError {
 /// Submits writes and reads to the current leader, whichever manager that is.
 pub struct Proposer {
     group: Arc<Group>,
-    heartbeats: Arc<Heartbeats>,
     request_ids: RequestIds,
     batcher: Arc<Batcher<Raft>>,
-    transfer: LeaderTransfer,
 }
 
 impl Proposer {
-    pub fn new(group: Arc<Group>, heartbeats: Arc<Heartbeats>) -> Proposer {
+    pub fn new(group: Arc<Group>) -> Proposer {
         Proposer {
             batcher: Batcher::new(group.raft().clone()),
             group,
-            heartbeats,
             request_ids: RequestIds::default(),
-            transfer: LeaderTransfer::default(),
         }
     }
 
@@ -94,12 +91,7 @@ impl Proposer {
     /// Transfers leadership to another manager. Writes wait meanwhile. Returns false if this manager is not
     /// the leader, or if no other manager took over.
     pub async fn transfer_leadership(&self) -> bool {
-        self.transfer.run(&self.group).await
-    }
-
-    /// Whether a successor has been asked to take over and the leadership transfer is still in progress.
-    pub fn is_transferring(&self) -> bool {
-        self.transfer.is_yielding()
+        transfer_leadership(&self.group).await
     }
 
     /// Commits a change through the leader, and waits until this manager has applied it. Retries until a
@@ -211,11 +203,11 @@ impl Proposer {
         Err(ControlError::NoLeader)
     }
 
-    /// Runs [`Heartbeats::reachable_for_removal`] on the leader. Returns `None` if the leader did not respond
+    /// Runs [`reachable_for_removal`] on the leader. Returns `None` if the leader did not respond
     /// or is no longer the leader.
     async fn reachable_from(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
-            let reachable = self.heartbeats.reachable_for_removal(leaving).await;
+            let reachable = reachable_for_removal(&self.group, leaving).await;
             return self.group.is_leader().then_some(reachable);
         }
         let peers = self.group.peers();
@@ -272,56 +264,29 @@ impl Proposer {
         }
     }
 
-    /// Commits an encoded command if this member is the leader. Returns `None` if it is not, or if it is
-    /// transferring leadership.
+    /// Commits an encoded command if this member is the leader. Returns `None` if it is not, has no quorum,
+    /// or is transferring leadership.
     pub async fn write_local(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
-        let Some(_writing) = self.transfer.allow_write() else {
-            return Ok(None);
-        };
         match self.batcher.write(command).await {
             Ok(response) => Applied::decode(response.as_slice()).map(Some).map_err(|error| {
                 tracing::error!(error = %chain(&error), "cannot decode the result of apply");
                 ControlError::Timeout(0)
             }),
             Err(WriteError::NotLeader) => Ok(None),
+            Err(WriteError::Discarded) => Err(ControlError::Timeout(0)),
             Err(WriteError::Stopped) => Err(ControlError::Stopped),
         }
-    }
-
-    /// Returns this leader's term if one round of heartbeats is enough to confirm a read. For that, the
-    /// leader must have applied everything that earlier leaders committed, and must not have begun a
-    /// leadership transfer. During a transfer, heartbeats prove nothing, because the successor still
-    /// acknowledges them while it campaigns.
-    fn established_term(&self) -> Option<u64> {
-        let term = {
-            let metrics = self.group.raft().metrics();
-            let metrics = metrics.borrow();
-            let is_leader = metrics.running_state.is_ok() && metrics.state.is_leader();
-            let applied = metrics.last_applied?.leader_id.term;
-            (is_leader && applied == metrics.current_term).then_some(applied)?
-        };
-        let has_yielded = self.transfer.has_yielded_in(term);
-        (!has_yielded && self.group.lease().accepts_term(term)).then_some(term)
     }
 
     /// Returns the index that a read must wait for, confirmed by a quorum. Returns `None` if this member is
     /// not the leader.
     pub async fn read_index_local(&self) -> Result<Option<u64>, ControlError> {
-        if self.is_transferring() {
-            return Ok(None);
-        }
-        if let Some(term) = self.established_term() {
-            // The applied index is enough, because every write that was acknowledged to a client has been
-            // applied here.
-            let index = self.group.state().borrow().index;
-            let is_confirmed = self.heartbeats.confirm_leadership(term).await;
-            return Ok(is_confirmed.then_some(index));
-        }
-        match self.group.raft().get_read_log_id().await {
-            Ok((read, _)) => Ok(Some(read.map_or(0, |id| id.index))),
-            Err(RaftError::APIError(
-                CheckIsLeaderError::ForwardToLeader(_) | CheckIsLeaderError::QuorumNotEnough(_),
-            )) => Ok(None),
+        // A max age of zero rules out the lease: only heartbeats that are sent after this call count.
+        let option =
+            LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(QUORUM_CHECK_TIMEOUT);
+        match self.group.raft().get_read_linearizer(option).await {
+            Ok(linearizer) => Ok(Some(linearizer.read_log_id().index())),
+            Err(RaftError::APIError(_)) => Ok(None),
             Err(RaftError::Fatal(_)) => Err(ControlError::Stopped),
         }
     }
@@ -353,8 +318,11 @@ impl Proposer {
         deadline: Instant,
     ) -> Result<WriteOutcome, ControlError> {
         if leader.raft_id == self.group.raft_id() {
-            let applied = self.write_local(command).await?;
-            return Ok(applied.map_or(WriteOutcome::NotWritten, WriteOutcome::Applied));
+            return match self.write_local(command).await {
+                Ok(applied) => Ok(applied.map_or(WriteOutcome::NotWritten, WriteOutcome::Applied)),
+                Err(ControlError::Timeout(_)) => Ok(WriteOutcome::Unknown),
+                Err(error) => Err(error),
+            };
         }
         let Ok(mut client) = self.group.peers().control(&leader.member()) else {
             return Ok(WriteOutcome::NotWritten);

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use prost::{Message, Oneof};
 
 use super::types::*;
@@ -69,8 +69,6 @@ pub struct SnapshotMetaRecord {
     pub membership_log_id: Option<LogIdRecord>,
     #[prost(message, required, tag = "3")]
     pub membership: MembershipRecord,
-    #[prost(string, tag = "4")]
-    pub snapshot_id: String,
 }
 
 /// The content of the snapshot file: Raft's metadata, and the encoded state.
@@ -104,7 +102,7 @@ pub struct BodyLineage {
 impl From<LogId> for LogIdRecord {
     fn from(id: LogId) -> LogIdRecord {
         LogIdRecord {
-            term: id.leader_id.term,
+            term: id.leader_id.term.0,
             leader: id.leader_id.node_id,
             index: id.index,
         }
@@ -113,14 +111,14 @@ impl From<LogId> for LogIdRecord {
 
 impl From<LogIdRecord> for LogId {
     fn from(record: LogIdRecord) -> LogId {
-        LogId::new(CommittedLeaderId::new(record.term, record.leader), record.index)
+        log_id(record.term, record.leader, record.index)
     }
 }
 
 impl From<Vote> for VoteRecord {
     fn from(vote: Vote) -> VoteRecord {
         VoteRecord {
-            term: vote.leader_id.term,
+            term: vote.leader_id.term.0,
             leader: vote.leader_id.node_id,
             committed: vote.committed,
         }
@@ -129,7 +127,7 @@ impl From<Vote> for VoteRecord {
 
 impl From<VoteRecord> for Vote {
     fn from(record: VoteRecord) -> Vote {
-        let mut vote = Vote::new(record.term, record.leader);
+        let mut vote = Vote::new(Term(record.term), record.leader);
         vote.committed = record.committed;
         vote
     }
@@ -160,7 +158,12 @@ impl From<MembershipRecord> for Membership {
             .into_iter()
             .map(|set| set.ids.into_iter().collect())
             .collect();
-        Membership::new(voters, record.members)
+        // No leader writes a voter without an address. Such a voter would be unreachable.
+        let mut members = record.members;
+        for id in voters.iter().flatten() {
+            members.entry(*id).or_default();
+        }
+        Membership::new(voters, members).expect("every voter is a member")
     }
 }
 
@@ -198,7 +201,6 @@ impl From<&SnapshotMeta> for SnapshotMetaRecord {
             last_log_id: meta.last_log_id.map(Into::into),
             membership_log_id: meta.last_membership.log_id().map(Into::into),
             membership: meta.last_membership.membership().into(),
-            snapshot_id: meta.snapshot_id.clone(),
         }
     }
 }
@@ -211,7 +213,6 @@ impl From<SnapshotMetaRecord> for SnapshotMeta {
                 record.membership_log_id.map(Into::into),
                 record.membership.into(),
             ),
-            snapshot_id: record.snapshot_id,
         }
     }
 }
@@ -227,9 +228,9 @@ mod tests {
             node_id: "n".into(),
             address: "a:1".to_string(),
         };
-        let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, member)]));
+        let membership = single_voter(1, member);
         let entry = LogEntry {
-            log_id: LogId::new(CommittedLeaderId::new(2, 1), 7),
+            log_id: log_id(2, 1, 7),
             payload: EntryPayload::Membership(membership),
         };
         let bytes = EntryRecord::from(&entry).encode_to_vec();
@@ -249,11 +250,11 @@ mod tests {
     #[test]
     fn commands_and_votes_round_trip() {
         let entry = LogEntry {
-            log_id: LogId::new(CommittedLeaderId::new(3, 2), 9),
+            log_id: log_id(3, 2, 9),
             payload: EntryPayload::Normal(Proposal(vec![1, 2, 3])),
         };
         assert_eq!(LogEntry::from(EntryRecord::from(&entry)), entry);
-        for vote in [Vote::new(4, 5), Vote::new_committed(4, 5)] {
+        for vote in [Vote::new(Term(4), 5), Vote::new_committed(Term(4), 5)] {
             assert_eq!(Vote::from(VoteRecord::from(vote)), vote);
         }
     }

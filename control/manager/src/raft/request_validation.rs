@@ -7,11 +7,9 @@
 //! and the two logs could then differ unnoticed.
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
-use openraft::error::{Fatal, RaftError};
+use openraft::EntryPayload;
 use openraft::raft::VoteRequest;
-use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
 use skep_model::Command;
 use skep_orchestrator::describe_change::summarize;
@@ -26,11 +24,8 @@ use crate::rpc::wire::AppendRequest;
 
 /// The max number of lost changes that the halt message lists. The rest are only counted.
 const MAX_LISTED_CHANGES: usize = 10;
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A Raft id that no member has, so a vote for it elects nobody.
 const UNUSED_RAFT_ID: u64 = 0;
-/// The max number of terms that [`skip_terms`] skips before a member's first campaign.
-const MAX_TERM_SKIP: u64 = 1 << 16;
 
 /// How to handle an append that is not rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +49,24 @@ fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<A
     }
 }
 
+/// Checks that a leader could have sent these entries after `prev`. openraft asserts this, and would panic.
+fn check_form(vote: Vote, prev: Option<LogId>, ids: impl IntoIterator<Item = LogId>) -> Result<(), Status> {
+    let mut last = prev;
+    for id in ids {
+        let next_index = last.map_or(Some(0), |last| last.index.checked_add(1));
+        if Some(id.index) != next_index || Some(id) < last {
+            return Err(Status::invalid_argument(format!("entry {id} is out of order")));
+        }
+        last = Some(id);
+    }
+    if !vote.committed || last.is_some_and(|last| last.leader_id > vote.leader_id) {
+        return Err(Status::invalid_argument(format!(
+            "the request cannot come from a leader with the vote {vote}"
+        )));
+    }
+    Ok(())
+}
+
 pub fn stopped_status(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
 }
@@ -61,6 +74,8 @@ pub fn stopped_status(error: impl std::error::Error) -> Status {
 /// Checks an append. Must be called before openraft receives the append. An error is returned to the leader.
 pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
     let vote = Vote::from(request.vote.unwrap_or_default());
+    let ids = request.entries.iter().map(|entry| entry.log_id.into());
+    check_form(vote, request.prev.map(Into::into), ids)?;
     let confirmed = request.confirmed.map(LogId::from);
     if confirmed > group.history().last() && !is_outdated(group, vote).await? {
         recover_from_rollback(group, confirmed, vote).await?;
@@ -83,6 +98,7 @@ pub async fn admit_snapshot(
     last: Option<LogId>,
     body: &[u8],
 ) -> Result<(), Status> {
+    check_form(vote, last, [])?;
     wait_for_applied(group, vote).await?;
     let body = BodyLineage::decode(body)
         .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
@@ -108,8 +124,13 @@ async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
     }
-    let committed = group.raft().with_raft_state(|state| state.committed);
-    let committed = committed.await.map_err(stopped_status)?;
+    // Do not wait for openraft's commit index. After a vote, openraft hands no more entries to the state
+    // machine until it gets the next append.
+    let snapshot = group
+        .raft()
+        .with_raft_state(|state| state.snapshot_meta.last_log_id);
+    let snapshot = snapshot.await.map_err(stopped_status)?;
+    let committed = snapshot.max(group.history().log.committed());
     let mut lineage = group.history().lineage.clone();
     let applied = lineage.wait_for(|lineage| lineage.last() >= committed);
     drop(applied.await.map_err(stopped_status)?);
@@ -159,37 +180,23 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
     if let Some(confirmed) = confirmed {
         group.history().record_rollback(confirmed);
     }
-    let term = leader.leader_id.term + 1;
-    advance_term(group, term).await.map_err(stopped_status)
-}
-
-/// Makes this member follow only leaders of `term` or later. The next leader probes this member's log again,
-/// and does not rely on this member's earlier confirmations.
-async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
-    let vote = Vote::new(term, UNUSED_RAFT_ID);
-    // The term is raised with a fake vote request. The request claims a log id newer than any real one, so
-    // that this member's Raft core grants the vote.
-    let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+    // The term is raised with a fake vote request. The request claims a log id newer than any real one and a
+    // leadership transfer, so that this member's Raft core grants the vote at once. The next leader probes
+    // this member's log again, and does not rely on its earlier confirmations.
+    let vote = Vote::new(Term(leader.leader_id.term.0.saturating_add(1)), UNUSED_RAFT_ID);
     loop {
-        let reply = match group.raft().vote(VoteRequest::new(vote, Some(last))).await {
-            Ok(reply) => reply,
-            Err(RaftError::Fatal(fatal)) => return Err(fatal),
-            Err(RaftError::APIError(never)) => match never {},
+        let current = group.raft().with_raft_state(|state| *state.vote_ref()).await;
+        let request = VoteRequest {
+            vote,
+            last_log_id: Some(log_id(u64::MAX, u64::MAX, u64::MAX)),
+            leadership_transfer_from: Some(current.map_err(stopped_status)?),
         };
+        let reply = group.raft().vote(request).await.map_err(stopped_status)?;
+        // The request is refused if this member's vote has changed in between.
         if reply.vote.leader_id >= vote.leader_id {
             return Ok(());
         }
-        // openraft rejects votes while its lease for the last leader lasts.
-        tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-/// Skips a random number of terms before this member's first campaign. If its disk was rolled back, the
-/// member may have forgotten that it was the leader in one of the next terms. Leading in such a term again
-/// would write different entries under the same ids.
-pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
-    let term = group.raft().metrics().borrow().current_term;
-    advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await
 }
 
 #[cfg(test)]
@@ -217,8 +224,22 @@ mod tests {
     }
 
     #[test]
+    fn requests_that_no_leader_sends_are_rejected() {
+        let leader = Vote::new_committed(Term(2), 1);
+        let id = |(term, index)| log_id(term, 1, index);
+        let is_valid = |prev: Option<(u64, u64)>, ids: &[(u64, u64)]| {
+            check_form(leader, prev.map(id), ids.iter().copied().map(id)).is_ok()
+        };
+        assert!(is_valid(None, &[(0, 0), (2, 1)]) && is_valid(Some((1, 4)), &[(1, 5), (2, 6)]));
+        assert!(!is_valid(None, &[(1, 1)]) && !is_valid(Some((1, 4)), &[(1, 6)]));
+        assert!(!is_valid(Some((2, 4)), &[(1, 5)]) && !is_valid(Some((1, u64::MAX)), &[(2, 0)]));
+        assert!(!is_valid(Some((3, 4)), &[]) && !is_valid(Some((2, 4)), &[(3, 5)]));
+        assert!(check_form(Vote::new(Term(2), 1), None, []).is_err());
+    }
+
+    #[test]
     fn entries_conflicting_with_applied_log_are_rejected() {
-        let id = |term, index| LogId::new(CommittedLeaderId::new(term, 1), index);
+        let id = |term, index| log_id(term, 1, index);
         let mut lineage = Lineage::default();
         (0..5).for_each(|index| lineage.push(id(1, index)));
         let check = |request| check_against_lineage(&lineage, &request);

@@ -1,11 +1,9 @@
 //! Writes the Raft store for a restored backup. The store starts with the given state and one member.
 //! `run/restore.rs` has the other steps of a restore.
 
-use std::io::Cursor;
 use std::path::Path;
 use std::sync::Arc;
 
-use openraft::CommittedLeaderId;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use prost::Message;
 use skep_orchestrator::snapshot::encode;
@@ -32,7 +30,7 @@ pub async fn seed(
     lock: Option<UnlockKey>,
 ) -> Result<(), GroupError> {
     let raft_id = identity.raft_id;
-    let last = LogId::new(CommittedLeaderId::new(FIRST_TERM, raft_id), state.index);
+    let last = log_id(FIRST_TERM, raft_id, state.index);
     let member = Member {
         node_id: identity.node_id.clone(),
         address: address.to_string(),
@@ -40,7 +38,6 @@ pub async fn seed(
     let meta = SnapshotMeta {
         last_log_id: Some(last),
         last_membership: StoredMembership::new(Some(last), single_voter(raft_id, member)),
-        snapshot_id: format!("{FIRST_TERM}-{}-restored", last.index),
     };
     let directory = directory.to_path_buf();
     let identity = identity.clone();
@@ -64,12 +61,10 @@ pub async fn seed(
     let opened = tokio::task::spawn_blocking(opening).await;
     let (mut log, mut machine, body) = opened.map_err(GroupError::Task).flatten()?;
     let written = async {
-        let body = Box::new(Cursor::new(body));
-        machine.install_snapshot(&meta, body).await.map_err(Box::new)?;
-        log.save_vote(&Vote::new(FIRST_TERM, raft_id))
-            .await
-            .map_err(Box::new)?;
-        log.purge(last).await.map_err(Box::new)
+        machine.install_snapshot(&meta, body).await?;
+        log.purge(last).await?;
+        // This waits for the purge, too, because the log is written in order.
+        log.save_vote(&Vote::new(Term(FIRST_TERM), raft_id)).await
     };
     written.await.map_err(GroupError::Seed)
 }

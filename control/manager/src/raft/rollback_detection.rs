@@ -79,7 +79,7 @@ pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
         .collect();
     let queries = members.iter().map(async |member| {
         let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;
-        (reply.has_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
+        reply.has_leader.then(|| member.address.clone())
     });
     join_all(queries).await.into_iter().flatten().next()
 }
@@ -107,16 +107,14 @@ async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
     }
 }
 
-/// Persists this member's commit high-water mark. The mark includes the last applied entry only if that entry
-/// is already on this member's disk.
+/// Persists this member's commit high-water mark.
 pub async fn persist_high_water_mark(group: &Arc<Group>) {
     let group = group.clone();
-    let vote = group.raft().metrics().borrow().vote;
+    let vote = group.raft().metrics().borrow_watched().vote;
     let store = move || {
         let history = group.history();
         let applied = history.lineage.borrow().last();
-        let safe = applied.filter(|applied| history.log.is_on_disk(applied.index));
-        history.high_water_mark.store(safe, &vote)
+        history.high_water_mark.store(applied, &vote)
     };
     match tokio::task::spawn_blocking(store).await {
         Ok(Ok(())) => {}

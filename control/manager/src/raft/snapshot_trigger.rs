@@ -10,6 +10,7 @@ use skep_common::chain;
 
 use super::group::Group;
 use super::timing::DEFAULT_SNAPSHOT_INTERVAL;
+use super::types::WatchReceiver;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A log smaller than this never triggers a snapshot because of its size.
@@ -33,7 +34,7 @@ fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
 pub async fn run_snapshot_trigger(group: Arc<Group>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let metrics = group.raft().metrics().borrow().clone();
+        let metrics = group.raft().metrics().borrow_watched().clone();
         if metrics.running_state.is_err() {
             return;
         }

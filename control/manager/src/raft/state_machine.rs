@@ -5,19 +5,21 @@
 //! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file,
 //! replaced atomically.
 
-use std::io::Cursor;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use prost::Message;
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::{Command, Timestamp};
 use skep_orchestrator::snapshot::{SnapshotError, decode, encode};
 use skep_orchestrator::state::ClusterState;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::batch::unpack;
@@ -29,6 +31,9 @@ use super::types::*;
 use crate::ca::identity::{IdentityError, write_private};
 
 const SNAPSHOT: &str = "snapshot";
+
+/// The handle of the Raft core.
+pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
@@ -52,8 +57,14 @@ pub enum MachineError {
         "the swarm is at feature level {level}, and this version of Skep supports level {newest} at most: install a newer version on this node"
     )]
     Level { level: u32, newest: u32 },
-    #[error("the task that reads or writes the snapshot failed")]
+    #[error("a task of the state machine failed")]
     Task(#[source] tokio::task::JoinError),
+}
+
+impl From<MachineError> for io::Error {
+    fn from(error: MachineError) -> io::Error {
+        io::Error::other(error)
+    }
 }
 
 /// The snapshot's location and encryption.
@@ -65,14 +76,13 @@ struct SnapshotFile {
     halt: Halt,
     /// The size of the file; 0 while there is none.
     bytes: Arc<AtomicU64>,
-    /// The last entry of the snapshot that is on the disk.
-    end: watch::Sender<Option<LogId>>,
-    /// Held while the file is written: openraft may install a snapshot from the leader while it builds
-    /// another one.
-    writing: Arc<Mutex<()>>,
+    /// The last entry of the snapshot that is on the disk. Locked while the file is written: openraft may
+    /// install a snapshot from the leader while it builds another one.
+    end: Arc<Mutex<Option<LogId>>>,
 }
 
-/// openraft's state machine.
+/// openraft's state machine. Cheap to clone.
+#[derive(Clone)]
 pub struct StateMachine {
     state: Arc<ClusterState>,
     applied: Lineage,
@@ -86,11 +96,13 @@ pub struct StateMachine {
     file: SnapshotFile,
     /// The newest feature level that this manager supports.
     newest_level: u32,
+    /// The runtime that applies the entries. On the Raft thread, large entries would delay heartbeats.
+    runtime: Handle,
 }
 
 impl StateMachine {
     /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature
-    /// level. Blocking.
+    /// level. Blocking. Entries are later applied on the caller's tokio runtime.
     pub fn open(
         path: &Path,
         sealer: Arc<Sealer>,
@@ -102,8 +114,7 @@ impl StateMachine {
             sealer,
             halt,
             bytes: Arc::default(),
-            end: watch::Sender::new(None),
-            writing: Arc::default(),
+            end: Arc::default(),
         };
         let mut machine = StateMachine {
             state: Arc::default(),
@@ -115,10 +126,11 @@ impl StateMachine {
             time: 0,
             file,
             newest_level,
+            runtime: Handle::current(),
         };
         if let Some(record) = machine.file.load()? {
             let (state, applied) = decode_snapshot(&record)?;
-            machine.file.end.send_replace(applied.last());
+            *machine.file.end.lock() = applied.last();
             machine.restore(state, applied, &record.meta.into());
             machine.check_level(&machine.state)?;
         }
@@ -161,9 +173,9 @@ impl StateMachine {
         self.file.bytes.clone()
     }
 
-    /// The last entry of the snapshot on disk. The channel closes once no further snapshot can be stored.
-    pub fn snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
-        self.file.end.subscribe()
+    /// The last entry of the snapshot on disk.
+    pub fn snapshot_end(&self) -> Option<LogId> {
+        *self.file.end.lock()
     }
 
     fn publish(&self) {
@@ -176,6 +188,17 @@ impl StateMachine {
         self.applied = applied;
         self.membership = meta.last_membership.clone();
         self.publish();
+    }
+
+    /// Applies the entries, and then publishes the state. Returns a response for each entry.
+    pub(super) fn apply_entries(
+        &mut self,
+        entries: Vec<LogEntry>,
+    ) -> Result<Vec<ApplyResponse>, MachineError> {
+        let responses: Result<Vec<_>, _> = entries.into_iter().map(|entry| self.apply_one(entry)).collect();
+        let responses = responses.inspect_err(|error| self.halt(error))?;
+        self.publish();
+        Ok(responses)
     }
 
     fn apply_one(&mut self, entry: LogEntry) -> Result<ApplyResponse, MachineError> {
@@ -247,9 +270,9 @@ impl SnapshotFile {
     /// stored snapshot is newer than `record`, because the log may no longer have the entries between the two
     /// snapshots.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
-        let _writing = self.writing.lock();
+        let mut stored_end = self.end.lock();
         let end = record.meta.last_log_id.map(LogId::from);
-        let is_outdated = end < *self.end.borrow();
+        let is_outdated = end < *stored_end;
         if is_outdated {
             return Ok(());
         }
@@ -261,7 +284,7 @@ impl SnapshotFile {
         }
         written.map_err(MachineError::Write)?;
         self.bytes.store(sealed.len() as u64, Ordering::Relaxed);
-        self.end.send_replace(end);
+        *stored_end = end;
         Ok(())
     }
 }
@@ -274,44 +297,37 @@ async fn run_blocking<T: Send + 'static>(
     done.map_err(MachineError::Task)?
 }
 
-fn read_error(error: MachineError) -> StorageError {
-    StorageIoError::read_state_machine(&error).into()
-}
-
-fn write_error(error: MachineError) -> StorageError {
-    StorageIoError::write_snapshot(None, &error).into()
-}
-
-fn to_snapshot(record: SnapshotRecord) -> Snapshot<TypeConfig> {
+fn to_snapshot(record: SnapshotRecord) -> Snapshot {
     Snapshot {
         meta: record.meta.into(),
-        snapshot: Box::new(Cursor::new(record.body)),
+        snapshot: record.body,
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = StateSnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied.last(), self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResponse>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = LogEntry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut results = Vec::new();
-        for entry in entries {
-            let log_id = entry.log_id;
-            let result = self.apply_one(entry).map_err(|error| {
-                self.halt(&error);
-                StorageIoError::apply(log_id, &error)
-            })?;
-            results.push(result);
+        let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect().await?;
+        let mut next = self.clone();
+        let applying = async move { next.apply_entries(entries).map(|responses| (next, responses)) };
+        let applied = self.runtime.spawn(applying).await;
+        let (next, responses) = applied.map_err(MachineError::Task)??;
+        *self = next;
+        for (responder, response) in responders.into_iter().zip(responses) {
+            if let Some(responder) = responder {
+                responder.send(response);
+            }
         }
-        self.publish();
-        Ok(results)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
@@ -323,37 +339,27 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::new(Cursor::new(Vec::new())))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, body: Vec<u8>) -> io::Result<()> {
         let record = SnapshotRecord {
             meta: meta.into(),
-            body: snapshot.into_inner(),
+            body,
         };
         let decoded = run_blocking(move || Ok((decode_snapshot(&record)?, record))).await;
-        let ((state, applied), record) = decoded.map_err(read_error)?;
+        let ((state, applied), record) = decoded?;
         if let Err(error) = self.check_level(&state) {
             self.halt(&error);
-            return Err(write_error(error));
+            return Err(error.into());
         }
         let file = self.file.clone();
-        run_blocking(move || file.store(&record))
-            .await
-            .map_err(write_error)?;
+        run_blocking(move || file.store(&record)).await?;
         self.restore(state, applied, meta);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let file = self.file.clone();
         let record = run_blocking(move || file.load()).await;
-        Ok(record.map_err(read_error)?.map(to_snapshot))
+        Ok(record?.map(to_snapshot))
     }
 }
 
@@ -366,16 +372,12 @@ pub struct StateSnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
-        let last_log_id = self.applied.last();
-        let at = last_log_id.map_or_else(
-            || "0-0".to_string(),
-            |id| format!("{}-{}", id.leader_id.term, id.index),
-        );
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta = SnapshotMeta {
-            last_log_id,
+            last_log_id: self.applied.last(),
             last_membership: self.membership.clone(),
-            snapshot_id: format!("{at}-{:08x}", rand::random::<u32>()),
         };
         let firsts = self.applied.firsts().iter().copied().map(Into::into).collect();
         let state = self.state.clone();
@@ -388,7 +390,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
             };
             file.store(&record).map(|()| record)
         });
-        stored.await.map(to_snapshot).map_err(write_error)
+        Ok(to_snapshot(stored.await?))
     }
 }
 
@@ -403,7 +405,6 @@ fn is_hash_due(last: Timestamp, now: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
     use skep_model::feature_level::LATEST;
     use skep_model::{Change, CreateNetwork, RequestId};
 
@@ -426,12 +427,12 @@ mod tests {
             }),
         };
         let entry = |index, numbers: [u64; 2]| LogEntry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+            log_id: log_id(1, 1, index),
             payload: EntryPayload::Normal(pack(numbers.map(|number| command(number).encode_to_vec()).into())),
         };
-        let first = machine.apply([entry(1, [1, 2])]).await.unwrap().remove(0);
+        let first = machine.apply_entries(vec![entry(1, [1, 2])]).unwrap().remove(0);
         assert_eq!(*machine.due().borrow(), machine.state);
-        let second = machine.apply([entry(2, [3, 2])]).await.unwrap().remove(0);
+        let second = machine.apply_entries(vec![entry(2, [3, 2])]).unwrap().remove(0);
         assert_eq!(second.0[1], first.0[1]);
         assert_ne!(second.0[0], first.0[1]);
     }

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::ConfigError;
-use openraft::error::RaftError;
+use openraft::errors::{InitializeError, RaftError};
 use redb::DatabaseError;
 use skep_common::disk;
 use skep_model::NodeId;
 
 use super::high_water_mark::HighWaterMark;
-use super::leader_lease::LeaderLease;
 use super::log::{LogError, LogStore, RECOVERY_HINT};
 use super::state_machine::{MachineError, StateMachine};
 use super::store_encryption::{SealError, Sealer};
@@ -36,13 +35,15 @@ pub enum GroupError {
     #[error("the Raft store in {path} is damaged. {}", RECOVERY_HINT)]
     Damaged { path: PathBuf, source: Box<GroupError> },
     #[error("write the restored Raft store")]
-    Seed(#[source] Box<StorageError>),
+    Seed(#[source] std::io::Error),
+    #[error("start the Raft thread")]
+    Thread(#[source] std::io::Error),
     #[error("configure Raft")]
     Config(#[source] Box<ConfigError>),
     #[error("the Raft core does not run")]
-    Stopped(#[source] Box<openraft::error::Fatal<u64>>),
+    Stopped(#[source] Box<RaftError<TypeConfig, ConfigError>>),
     #[error("initialize the Raft group")]
-    Initialize(#[source] Box<RaftError<u64, openraft::error::InitializeError<u64, Member>>>),
+    Initialize(#[source] Box<RaftError<TypeConfig, InitializeError<TypeConfig>>>),
     #[error("the task that opens the Raft log failed")]
     Task(#[source] tokio::task::JoinError),
 }
@@ -91,20 +92,19 @@ impl StoreOptions {
                 return Err(LogError::Missing { path: keys }.into());
             }
             let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &local_id, unlock)?);
-            let mut log = match &self.force_new_cluster_addr {
+            let log = match &self.force_new_cluster_addr {
                 Some(_) => LogStore::open_released(&path, &sealer)?,
                 None => LogStore::open(&path, sealer.clone(), self.must_exist)?,
             };
             let snapshot = directory.join(SNAPSHOT_FILE);
             let machine = StateMachine::open(&snapshot, sealer, self.newest_level, log.halt())?;
-            let snapshot_end = *machine.snapshot_end().borrow();
-            if log.purged()? > snapshot_end {
+            let snapshot_end = machine.snapshot_end();
+            if log.purged() > snapshot_end {
                 return Err(LogError::Missing { path: snapshot }.into());
             }
             if let Some(snapshot_end) = snapshot_end {
                 log.catch_up_with(snapshot_end)?;
             }
-            log.defer_purge_until_snapshot(machine.snapshot_end());
             let high_water_mark =
                 HighWaterMark::open(&directory, raft_id, self.force_new_cluster_addr.is_some());
             if let Some(address) = self.force_new_cluster_addr {
@@ -114,9 +114,10 @@ impl StoreOptions {
                 };
                 log.force_single_member(raft_id, member)?;
             }
-            log.step_down(raft_id, high_water_mark.vote())?;
-            let lease = LeaderLease::new(log.vote()?);
-            Ok((log, machine, high_water_mark, lease))
+            if let Some(vote) = high_water_mark.vote() {
+                log.restore_vote(vote)?;
+            }
+            Ok((log, machine, high_water_mark))
         };
         let opened = tokio::task::spawn_blocking(opening).await;
         let opened = opened.map_err(GroupError::Task).flatten();
@@ -132,7 +133,7 @@ impl StoreOptions {
     }
 }
 
-type OpenedStore = (LogStore, StateMachine, HighWaterMark, LeaderLease);
+type OpenedStore = (LogStore, StateMachine, HighWaterMark);
 
 /// Whether `error` means that the store is damaged.
 fn is_corruption(error: &GroupError) -> bool {

@@ -137,7 +137,7 @@ pub enum Kind {
     /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must
     /// detect a dead peer by other means.
     Bulk,
-    /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::heartbeat`]).
+    /// Heartbeats and votes between managers, which the Raft thread serves ([`crate::raft::thread`]).
     Heartbeats,
     /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow
     /// manager.

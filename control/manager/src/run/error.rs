@@ -66,8 +66,6 @@ pub enum RunError {
     Group(#[from] GroupError),
     #[error(transparent)]
     Server(#[from] ServerError),
-    #[error("start a thread for the heartbeats between managers")]
-    Thread(#[source] std::io::Error),
     #[error("the first command was not committed: {0}")]
     FirstCommand(#[source] ControlError),
 }

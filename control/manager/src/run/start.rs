@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use skep_model::{Managers, Roster, feature_level};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -24,7 +25,7 @@ use crate::node_requests::NodeRequests;
 use crate::raft::clock_sync::run_clock_sync;
 use crate::raft::election::run_elections;
 use crate::raft::group::Group;
-use crate::raft::heartbeat::{self, Heartbeats};
+use crate::raft::leader_transfer::watch_disk;
 use crate::raft::network::Peers;
 use crate::raft::peer_discovery;
 use crate::raft::peer_health::Health;
@@ -44,7 +45,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the only manager of a swarm may take to become leader. It first has to replay its log.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Capacity of the queue of accepted connections that wait for the heartbeat thread.
+/// Capacity of the queue of accepted connections that wait for the Raft thread.
 const HEARTBEAT_QUEUE_SIZE: usize = 16;
 
 /// The parameters for starting a manager.
@@ -210,15 +211,13 @@ pub(super) async fn assemble_on(
         store,
     )
     .await?;
-    let heartbeats = Arc::new(Heartbeats::new(group.clone()));
-    let proposer = Arc::new(Proposer::new(group.clone(), heartbeats.clone()));
-    simulation_hooks::notify_observer(&proposer);
+    let proposer = Arc::new(Proposer::new(group.clone()));
+    simulation_hooks::notify_observer(&group);
     let health = Arc::new(Health::new(group.clone()));
     let node_requests = Arc::new(NodeRequests::new(proposer.clone()));
-    let leader_runner = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));
+    let leader_runner = Arc::new(LeaderRunner::new(proposer.clone()));
     let server = Arc::new(ServerState {
         group: group.clone(),
-        heartbeats: heartbeats.clone(),
         proposer: proposer.clone(),
         node_requests: node_requests.clone(),
         leader_runner: leader_runner.clone(),
@@ -257,23 +256,17 @@ pub(super) async fn assemble_on(
     let (heartbeat_tx, accepted) = mpsc::channel(HEARTBEAT_QUEUE_SIZE);
     let serving = serve(listener, server.clone(), identity_rx, heartbeat_tx, stop.clone());
     spawn(Box::pin(serving));
-    let heartbeat_thread = {
-        let group = group.clone();
-        let server = server.clone();
-        heartbeat::spawn_on_thread(stop.clone(), async move {
-            tokio::join!(
-                server.heartbeats.clone().run(),
-                run_elections(group),
-                serve_heartbeats(server, accepted)
-            );
-        })
-    };
-    tasks.spawn(heartbeat_thread.map_err(RunError::Thread)?);
+    let raft_tasks = join(
+        run_elections(group.clone()),
+        serve_heartbeats(server.clone(), accepted),
+    );
+    let raft_tasks = stop.clone().run_until_cancelled_owned(raft_tasks);
+    group.thread().spawn(tasks.track_future(raft_tasks));
     spawn(Box::pin(server.authorizer.clone().watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
     spawn(Box::pin(peer_discovery::run(group.clone())));
-    spawn(Box::pin(heartbeats.watch_core()));
+    spawn(Box::pin(watch_disk(group.clone())));
     spawn(Box::pin(group.clone().watch_store()));
     spawn(Box::pin(run_clock_sync(group.clone())));
     spawn(Box::pin(run_snapshot_trigger(group.clone())));
@@ -355,6 +348,12 @@ impl RunningManager {
             tracing::warn!("the manager's loops did not end in time");
         }
         self.group.shut_down().await;
+        if tokio::time::timeout(STOP_TIMEOUT, self.group.thread().stop())
+            .await
+            .is_err()
+        {
+            tracing::warn!("the Raft thread did not end in time");
+        }
         persist_high_water_mark(&self.group).await;
     }
 }

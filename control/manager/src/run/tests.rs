@@ -32,6 +32,8 @@ use crate::raft::group::Group;
 use crate::raft::log::LogError;
 use crate::raft::propose::ControlError;
 use crate::raft::store::GroupError;
+use crate::raft::timing::MIN_ELECTION_TIMEOUT;
+use crate::raft::types::WatchReceiver;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session};
 use crate::rpc::connection_gate::Gate;
@@ -145,7 +147,7 @@ impl Node {
     }
 
     fn term(&self) -> u64 {
-        self.running.group().core().metrics().borrow().current_term
+        self.running.group().term()
     }
 
     async fn write(&self, name: &str) -> Result<Applied, ControlError> {
@@ -282,7 +284,6 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
 #[skep_sim_kernel::test]
 async fn stopping_leader_transfers_without_failed_writes() {
     let [one, two, three] = three_managers().await;
-    let term = one.term();
     let stopping = tokio::spawn(one.running.stop());
     let mut max_latency = Duration::ZERO;
     let mut number = 0;
@@ -293,8 +294,8 @@ async fn stopping_leader_transfers_without_failed_writes() {
         max_latency = max_latency.max(start.elapsed());
         number += 1;
     }
-    println!("{number} writes, the longest {max_latency:?}");
-    assert_eq!(two.term(), term + 1, "one election, which was won at once");
+    // The clock is simulated, so only a wait for an election timeout takes this long.
+    assert!(max_latency < MIN_ELECTION_TIMEOUT / 2, "{max_latency:?}");
     stop_all([two, three]).await;
 }
 

@@ -13,6 +13,7 @@ use super::ServerState;
 use super::authorization::caller;
 use crate::raft::catch_up::learner_progress;
 use crate::raft::propose::ControlError;
+use crate::raft::quorum_check::reachable_for_removal;
 use crate::rpc::wire::control_server::Control;
 use crate::rpc::wire::*;
 
@@ -77,7 +78,7 @@ impl Control for ServerState {
         let mut reply = HealthResponse::default();
         if self.group.is_leader() {
             let reachable = match request.into_inner().leaving {
-                Some(leaving) => self.heartbeats.reachable_for_removal(leaving).await,
+                Some(leaving) => reachable_for_removal(&self.group, leaving).await,
                 None => self.group.reachable_members(),
             };
             reply.is_leader = self.group.is_leader();

@@ -1,4 +1,4 @@
-//! Receives the leader's heartbeats (`raft/heartbeat.rs`) on a dedicated thread, so that they reach even a
+//! Receives the leader's heartbeats and the votes on the Raft thread, so that they reach even a
 //! busy manager. The listener accepts these connections like all others, and then hands them to the thread.
 
 use std::io;
@@ -17,7 +17,7 @@ use super::authorization::authorization_layer;
 use super::listener::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
 use crate::rpc::wire::raft_server::RaftServer;
 
-/// Serves until `accepted` is closed. Call this on the heartbeat thread.
+/// Serves until `accepted` is closed. Call this on the Raft thread.
 pub async fn serve_heartbeats(server: Arc<ServerState>, accepted: mpsc::Receiver<Stream>) {
     let incoming = ReceiverStream::new(accepted).map(reregister);
     let serving = Server::builder()

@@ -102,7 +102,7 @@ impl Servers {
         if !is_heartbeat_connection(&stream) {
             return self.nodes.send(Ok(stream)).await.is_ok();
         }
-        // Only managers may use the heartbeat thread.
+        // Only managers may use the Raft thread.
         if !is_manager {
             tracing::debug!("closed a heartbeat connection from a non-manager");
             return true;

@@ -11,9 +11,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::ServerState;
 use super::authorization::{caller, caller_claims};
 use crate::raft::handlers;
-use crate::raft::leader_transfer::take_over;
 use crate::raft::peer_discovery::handle_announcement;
-use crate::raft::request_validation::{admit_snapshot, stopped_status};
+use crate::raft::record::VoteRecord;
+use crate::raft::request_validation::admit_snapshot;
 use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
@@ -35,6 +35,12 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 }
 
 impl ServerState {
+    /// Checks that the caller sends its own vote, and sends it to this member.
+    fn check_route<T>(&self, request: &Request<T>, vote: Option<VoteRecord>, to: u64) -> Result<(), Status> {
+        check_sender(&caller(request)?, vote.unwrap_or_default().leader)?;
+        self.check_recipient(to)
+    }
+
     /// Checks that the request is addressed to this member's current Raft id. A manager that was offline may
     /// still address this node by an earlier id. The log for that id is gone, so this node must not respond
     /// as that member.
@@ -52,17 +58,13 @@ impl ServerState {
 #[tonic::async_trait]
 impl Raft for ServerState {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        let sender = request.get_ref().vote.unwrap_or_default().leader;
-        check_sender(&caller(&request)?, sender)?;
-        self.check_recipient(request.get_ref().to)?;
+        self.check_route(&request, request.get_ref().vote, request.get_ref().to)?;
         let reply = handlers::append(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
-        let sender = request.get_ref().vote.unwrap_or_default().leader;
-        check_sender(&caller(&request)?, sender)?;
-        self.check_recipient(request.get_ref().to)?;
+        self.check_route(&request, request.get_ref().vote, request.get_ref().to)?;
         let reply = handlers::vote(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
@@ -106,31 +108,19 @@ impl Raft for ServerState {
         Ok(Response::new(reply))
     }
 
-    async fn timeout_now(&self, request: Request<()>) -> Result<Response<()>, Status> {
-        let node_id = caller(&request)?.node_id;
-        let leader = self.group.leader().borrow().clone();
-        if leader.is_none_or(|leader| leader.node_id != node_id) {
-            return Err(Status::failed_precondition(
-                "only the leader can transfer leadership",
-            ));
-        }
-        take_over(&self.group).await.map_err(stopped_status)?;
+    async fn transfer_leader(&self, request: Request<TransferLeaderRequest>) -> Result<Response<()>, Status> {
+        self.check_route(&request, request.get_ref().vote, request.get_ref().to)?;
+        handlers::transfer_leader(&self.group, request.into_inner()).await?;
         Ok(Response::new(()))
     }
 
-    async fn heartbeat(
-        &self,
-        request: Request<HeartbeatRequest>,
-    ) -> Result<Response<HeartbeatResponse>, Status> {
-        check_sender(&caller(&request)?, request.get_ref().leader)?;
-        self.check_recipient(request.get_ref().to)?;
-        let reply = handlers::heartbeat(&self.group, request.into_inner());
+    async fn heartbeat(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
+        self.check_route(&request, request.get_ref().vote, request.get_ref().to)?;
+        let reply = handlers::heartbeat(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
-    async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteResponse>, Status> {
-        let raft_id = caller(&request)?.raft_id;
-        let reply = handlers::pre_vote(&self.group, raft_id, request.into_inner());
-        Ok(Response::new(reply))
+    async fn get_status(&self, _request: Request<()>) -> Result<Response<MemberStatus>, Status> {
+        Ok(Response::new(handlers::status(&self.group)))
     }
 }

@@ -1,8 +1,7 @@
 //! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only
-//! member. `run/force_new_cluster.rs` has the other steps for that option. Without the option, a former
-//! leader starts as a follower.
+//! member. `run/force_new_cluster.rs` has the other steps for that option.
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 
 use super::tables::{Shared, VOTE, database_error};
 use super::writer::{append, purge, put_meta};
@@ -37,38 +36,29 @@ impl LogStore {
         let vote = self.vote()?;
         let last = self.state()?.last_log_id;
         let term = vote
-            .map_or(0, |vote| vote.leader_id.term)
-            .max(last.map_or(0, |id| id.leader_id.term))
+            .map_or(0, |vote| vote.leader_id.term.0)
+            .max(last.map_or(0, |id| id.leader_id.term.0))
             + 1;
-        let log_id = LogId::new(
-            CommittedLeaderId::new(term, raft_id),
-            last.map_or(0, |id| id.index + 1),
-        );
+        let log_id = log_id(term, raft_id, last.map_or(0, |id| id.index + 1));
         let entry = LogEntry {
             log_id,
             payload: EntryPayload::Membership(single_voter(raft_id, member)),
         };
-        write_now(&self.shared, &Vote::new(term, raft_id), Some(entry))?;
+        write_now(&self.shared, &Vote::new(Term(term), raft_id), Some(entry))?;
         *self.shared.tip.lock() = Some(log_id);
         Ok(())
     }
 
-    /// Prepares the vote at startup, before the Raft core reads it. `recorded` is a vote that this manager is
-    /// known to have cast, even if the store lacks it.
-    ///
-    /// A former leader restarts as a follower. It may have sent entries to other members, and crashed before
-    /// they reached its own disk. If it stayed leader, it would write different entries under the same ids.
-    /// Blocking.
-    pub fn step_down(&self, raft_id: u64, recorded: Option<Vote>) -> Result<(), LogError> {
-        let stored = self.vote()?;
-        let higher =
-            recorded.filter(|recorded| stored.is_none_or(|stored| recorded.leader_id > stored.leader_id));
-        let leader_vote = stored.filter(|vote| vote.committed && vote.leader_id.node_id == raft_id);
-        let vote = higher.or(leader_vote.map(|vote| Vote::new(vote.leader_id.term, raft_id)));
-        match vote {
-            Some(vote) => write_now(&self.shared, &vote, None),
-            None => Ok(()),
+    /// Stores `recorded`, a vote that this manager is known to have cast, unless the store has that vote or a
+    /// later one. Blocking.
+    pub fn restore_vote(&self, recorded: Vote) -> Result<(), LogError> {
+        if self
+            .vote()?
+            .is_some_and(|stored| stored.leader_id >= recorded.leader_id)
+        {
+            return Ok(());
         }
+        write_now(&self.shared, &recorded, None)
     }
 }
 

@@ -51,8 +51,6 @@ pub enum LogError {
     },
     #[error("the Raft log has a hole before index {index}")]
     Gap { index: u64 },
-    #[error("the snapshot that replaces the entries up to index {index} was not stored")]
-    NoSnapshot { index: u64 },
     #[error(transparent)]
     Seal(#[from] SealError),
     #[error("record {index} of {table} has the wrong type")]
@@ -65,6 +63,12 @@ pub enum LogError {
     WriterGone,
     #[error("the task that reads the Raft log failed")]
     Task(#[source] tokio::task::JoinError),
+}
+
+impl From<LogError> for std::io::Error {
+    fn from(error: LogError) -> std::io::Error {
+        std::io::Error::other(error)
+    }
 }
 
 impl LogError {
@@ -99,6 +103,8 @@ pub(super) struct Shared {
     /// The id of the last appended entry, whether or not it is on disk. Truncating the log does not reset
     /// this id, so it may name a removed entry until the next append.
     pub(super) tip: Mutex<Option<LogId>>,
+    /// The last entry that was purged, whether or not the purge is on disk.
+    pub(super) purged: Mutex<Option<LogId>>,
     pub(super) sizes: Mutex<Sizes>,
     /// Stops the manager when a write fails.
     pub(super) halt: Halt,
@@ -148,6 +154,7 @@ impl Shared {
 
     /// Updates the in-memory state for a purge of the entries up to and including `upto`.
     pub(super) fn record_purge(&self, upto: LogId) {
+        *self.purged.lock() = Some(upto);
         self.sizes.lock().purge(upto.index);
         let mut tip = self.tip.lock();
         // Keep the last entry's id only if its index is beyond `upto`. Comparing log ids would be wrong,
@@ -193,7 +200,7 @@ impl Shared {
     /// Decrypts every record, and checks for gaps.
     pub(super) fn check(&self) -> Result<(), LogError> {
         self.meta::<VoteRecord>(VOTE)?;
-        let mut expected = self.purged()?.map(|id| id.index + 1);
+        let mut expected = self.purged().map(|id| id.index + 1);
         let log = self.log()?;
         for row in log.range::<u64>(..).map_err(database_error("scan"))? {
             let (key, value) = row.map_err(database_error("scan"))?;
@@ -242,13 +249,25 @@ impl Shared {
             })
     }
 
-    pub(super) fn purged(&self) -> Result<Option<LogId>, LogError> {
-        Ok(self.meta::<LogIdRecord>(PURGED)?.map(LogId::from))
+    pub(super) fn purged(&self) -> Option<LogId> {
+        *self.purged.lock()
     }
 
-    /// The last entry on disk, or the last that was purged.
+    pub(super) fn first_unwritten(&self) -> Option<u64> {
+        self.pending.read().keys().next().copied()
+    }
+
+    /// The last entry, whether or not it is on disk. If the log is empty, the last entry that was purged.
     pub(super) fn last(&self) -> Result<Option<LogId>, LogError> {
-        Ok(self.last_stored()?.or(self.purged()?))
+        let pending = self.pending.read().values().next_back().map(|entry| entry.log_id);
+        let last = match pending {
+            Some(id) => Some(id),
+            None => self.last_stored()?,
+        };
+        let purged = self.purged();
+        Ok(last
+            .filter(|id| purged.is_none_or(|purged| id.index > purged.index))
+            .or(purged))
     }
 
     fn last_stored(&self) -> Result<Option<LogId>, LogError> {

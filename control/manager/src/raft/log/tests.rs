@@ -1,10 +1,9 @@
 //! Runs openraft's conformance suite on the store. Also tests reopening, damage and torn writes, which the
 //! suite does not cover.
 
-use openraft::entry::FromAppData;
 use openraft::storage::RaftLogStorageExt;
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, EntryPayload, RaftLogId};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, StorageError};
 use proptest::prelude::*;
 use skep_model::feature_level::LATEST;
 use tempfile::TempDir;
@@ -16,7 +15,7 @@ use crate::raft::state_machine::StateMachine;
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
         let sealer = sealer(directory.path());
         let log = LogStore::open(&directory.path().join("raft.redb"), sealer.clone(), false).unwrap();
@@ -35,9 +34,10 @@ fn open(directory: &Path, must_exist: bool) -> Result<LogStore, LogError> {
 }
 
 fn entry(index: u64) -> LogEntry {
-    let mut entry = LogEntry::from_app_data(Proposal(vec![index as u8; 100]));
-    entry.set_log_id(&LogId::new(CommittedLeaderId::new(1, 1), index));
-    entry
+    LogEntry {
+        log_id: log_id(1, 1, index),
+        payload: EntryPayload::Normal(Proposal(vec![index as u8; 100])),
+    }
 }
 
 /// A closed log of entries 0..count with a vote.
@@ -45,30 +45,30 @@ fn filled(directory: &Path, count: u64) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut log = open(directory, false).unwrap();
-        log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
+        log.save_vote(&Vote::new_committed(Term(1), 1)).await.unwrap();
         for index in 0..count {
             log.blocking_append([entry(index)]).await.unwrap();
         }
     });
 }
 
-#[test]
-fn conforms_to_openraft() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn conforms_to_openraft() {
+    Suite::test_all(Builder).await.unwrap();
 }
 
 #[tokio::test]
 async fn acknowledged_entries_and_vote_survive_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let mut log = open(directory.path(), false).unwrap();
-    log.save_vote(&Vote::new(3, 2)).await.unwrap();
+    log.save_vote(&Vote::new(Term(3), 2)).await.unwrap();
     log.blocking_append((0..50).map(entry)).await.unwrap();
-    log.truncate(entry(40).log_id).await.unwrap();
+    log.truncate_after(Some(entry(39).log_id)).await.unwrap();
     log.purge(entry(9).log_id).await.unwrap();
     log.save_committed(Some(entry(30).log_id)).await.unwrap();
     drop(log);
     let mut log = open(directory.path(), true).unwrap();
-    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 2)));
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(Term(3), 2)));
     assert_eq!(log.read_committed().await.unwrap(), Some(entry(30).log_id));
     let state = log.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(entry(9).log_id));
@@ -119,7 +119,10 @@ fn reopened(original: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> Option<(Vec<L
 }
 
 fn intact(count: u64) -> (Vec<LogEntry>, Option<Vote>) {
-    ((0..count).map(entry).collect(), Some(Vote::new_committed(1, 1)))
+    (
+        (0..count).map(entry).collect(),
+        Some(Vote::new_committed(Term(1), 1)),
+    )
 }
 
 proptest! {
@@ -204,7 +207,6 @@ async fn append_reads_up_to_limit_but_at_least_one_entry() {
     }
     assert_eq!(log.try_get_log_entries(0..12).await.unwrap().len(), 12);
     log.purge(entry(1).log_id).await.unwrap();
-    assert!(log.limited_get_log_entries(1, 12).await.unwrap().is_empty());
     drop(log);
     let log = open(directory.path(), true).unwrap();
     assert_eq!(log.weak_reader().bytes_from(0), 4 * part);

@@ -29,12 +29,14 @@ impl WeakLogReader {
         *self.0.upgrade()?.tip.lock()
     }
 
-    /// Whether all entries up to `index` are on disk. True for a closed store, which has flushed everything.
-    pub fn is_on_disk(&self, index: u64) -> bool {
-        self.0.upgrade().is_none_or(|shared| {
-            let pending = shared.pending.read();
-            pending.keys().next().is_none_or(|first| *first > index)
-        })
+    /// The index of the oldest entry that is not on disk yet.
+    pub fn first_unwritten(&self) -> Option<u64> {
+        self.0.upgrade()?.first_unwritten()
+    }
+
+    /// The last entry that openraft has handed to the state machine.
+    pub fn committed(&self) -> Option<LogId> {
+        *self.0.upgrade()?.committed.lock()
     }
 
     /// The bytes of the entries from `index` on.

@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use openraft::storage::LogFlushed;
+use openraft::storage::IOFlushed;
 use prost::Message;
 use redb::WriteTransaction;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::LogError;
 use super::tables::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database_error};
 use crate::raft::record::*;
 use crate::raft::types::*;
 
-/// The max number of queued operations. A full queue blocks the Raft core, which is the intended backpressure
-/// from a slow disk.
+/// The max number of queued operations. A full queue blocks the Raft thread.
 const QUEUE_CAPACITY: usize = 4096;
 /// The max number of operations in one commit.
 const MAX_BATCH_SIZE: usize = 256;
@@ -31,7 +30,7 @@ pub(super) enum Op {
     },
     Append {
         entries: Vec<LogEntry>,
-        callback: LogFlushed<TypeConfig>,
+        callback: IOFlushed<TypeConfig>,
     },
     Truncate {
         from: u64,
@@ -39,22 +38,25 @@ pub(super) enum Op {
     },
     Purge {
         upto: LogId,
-        done: oneshot::Sender<()>,
     },
 }
 
 /// The handle of the writer thread. On drop, the thread writes the commit index and is joined.
 pub(super) struct Writer {
     queue: Option<SyncSender<Op>>,
+    /// Changes after each commit, and closes when the thread ends.
+    pub(super) commits: watch::Receiver<()>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Writer {
     pub(super) fn spawn(shared: Arc<Shared>) -> Writer {
         let (queue, operations) = sync_channel(QUEUE_CAPACITY);
-        let thread = std::thread::spawn(move || run(&shared, &operations));
+        let (notify, commits) = watch::channel(());
+        let thread = std::thread::spawn(move || run(&shared, &operations, &notify));
         Writer {
             queue: Some(queue),
+            commits,
             thread: Some(thread),
         }
     }
@@ -76,7 +78,7 @@ impl Drop for Writer {
     }
 }
 
-fn run(shared: &Shared, operations: &Receiver<Op>) {
+fn run(shared: &Shared, operations: &Receiver<Op>, commits: &watch::Sender<()>) {
     let mut written_commit = *shared.committed.lock();
     loop {
         let (mut batch, ended) = match operations.recv_timeout(IDLE_FLUSH_INTERVAL) {
@@ -84,10 +86,13 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             Err(RecvTimeoutError::Timeout) => (Vec::new(), false),
             Err(RecvTimeoutError::Disconnected) => (Vec::new(), true),
         };
-        if !batch.is_empty() {
-            batch.extend(operations.try_iter().take(MAX_BATCH_SIZE - 1));
+        // An entry may be committed before it is on this disk, but the stored commit index must not exceed
+        // the stored log. So read the index before the queue, and store it only with all that was queued.
+        let mut committed = *shared.committed.lock();
+        batch.extend(operations.try_iter().take(MAX_BATCH_SIZE - batch.len()));
+        if batch.len() == MAX_BATCH_SIZE {
+            committed = written_commit;
         }
-        let committed = *shared.committed.lock();
         let commit_moved = committed != written_commit;
         if !batch.is_empty() || commit_moved {
             #[cfg(test)]
@@ -101,6 +106,7 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             }
             written_commit = committed;
             acknowledge(shared, batch);
+            commits.send_replace(());
         }
         if ended {
             return;
@@ -116,7 +122,7 @@ fn commit(shared: &Shared, batch: &[Op], committed: Option<LogId>) -> Result<(),
             Op::Vote { vote, .. } => put_meta(shared, &transaction, VOTE, &VoteRecord::from(*vote))?,
             Op::Append { entries, .. } => append(shared, &transaction, entries)?,
             Op::Truncate { from, .. } => remove(&transaction, *from..=u64::MAX)?,
-            Op::Purge { upto, .. } => purge(shared, &transaction, *upto)?,
+            Op::Purge { upto } => purge(shared, &transaction, *upto)?,
         }
     }
     if let Some(id) = committed {
@@ -138,7 +144,7 @@ pub(super) fn append(
         let plain = EntryRecord::from(entry).encode_to_vec();
         let sealed = shared
             .sealer
-            .seal(LOG_NAME, index, entry.log_id.leader_id.term, &plain)?;
+            .seal(LOG_NAME, index, entry.log_id.leader_id.term.0, &plain)?;
         log.insert(index, sealed.as_slice())
             .map_err(database_error("append"))?;
     }
@@ -183,9 +189,10 @@ fn acknowledge(shared: &Shared, batch: Vec<Op>) {
                         pending.remove(&entry.log_id.index);
                     }
                 }
-                callback.log_io_completed(Ok(()));
+                callback.io_completed(Ok(()));
             }
-            Op::Vote { done, .. } | Op::Truncate { done, .. } | Op::Purge { done, .. } => {
+            Op::Purge { .. } => {}
+            Op::Vote { done, .. } | Op::Truncate { done, .. } => {
                 // The send fails only if the Raft core was stopped.
                 if done.send(()).is_err() {
                     tracing::debug!("no caller waits for a write of the Raft log");

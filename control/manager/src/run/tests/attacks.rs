@@ -1,10 +1,10 @@
 //! Tests a former manager that tries to write to the Raft log with its old certificate.
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use prost::Message;
 
 use super::*;
-use crate::raft::types::{LogEntry, LogId, Proposal, Vote};
+use crate::raft::types::{LogEntry, Proposal, Term, Vote, log_id};
 use crate::rpc::channel::{Dialer, Trust, request_with_timeout};
 use crate::rpc::wire::raft_client::RaftClient;
 use crate::rpc::wire::{AppendRequest, AppendResponse};
@@ -13,21 +13,20 @@ const EVIL: &str = "evil";
 
 /// Sends an entry of a higher term as if the caller were the leader, and claims that the entry is committed.
 async fn append(as_node: &Identity, claimed_id: u64, to: &Node) -> Result<AppendResponse, tonic::Status> {
-    let metrics = to.running.group().core().metrics().borrow().clone();
-    let term = metrics.current_term + 1000;
+    let term = to.term() + 1000;
     let last = to.running.group().last_log_id().unwrap();
     let command = Command {
         now: Clock::default().now(),
         change: Some(network(EVIL)),
         request_id: None,
     };
-    let log_id = LogId::new(CommittedLeaderId::new(term, claimed_id), last.index + 1);
+    let log_id = log_id(term, claimed_id, last.index + 1);
     let entry = LogEntry {
         log_id,
         payload: EntryPayload::Normal(Proposal(command.encode_to_vec())),
     };
     let request = AppendRequest {
-        vote: Some(Vote::new_committed(term, claimed_id).into()),
+        vote: Some(Vote::new_committed(Term(term), claimed_id).into()),
         prev: Some(last.into()),
         entries: vec![(&entry).into()],
         commit: Some(log_id.into()),

@@ -201,19 +201,22 @@ async fn manager_rolled_back_past_purged_log_gets_snapshot() {
     let raft = one.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
-        raft.metrics().borrow().snapshot.is_some()
+        raft.metrics().borrow_watched().snapshot.is_some()
     })
     .await;
-    let upto = raft.metrics().borrow().snapshot.unwrap().index;
+    let upto = raft.metrics().borrow_watched().snapshot.unwrap().index;
     let other = three.running.group().core().clone();
     other.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
-        other.metrics().borrow().snapshot.is_some()
+        other.metrics().borrow_watched().snapshot.is_some()
     })
     .await;
     for raft in [raft, other] {
         raft.trigger().purge_log(upto).await.unwrap();
-        until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
+        until("the log is purged", || {
+            raft.metrics().borrow_watched().purged.is_some()
+        })
+        .await;
     }
     two.roll_back(&copy);
     let two = two.start().await;
@@ -336,7 +339,7 @@ async fn diverged_manager_is_removed_from_voters() {
     let raft = three.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
-        raft.metrics().borrow().snapshot.is_some()
+        raft.metrics().borrow_watched().snapshot.is_some()
     })
     .await;
     drop(raft);

@@ -12,7 +12,7 @@ impl Node {
         let membership = self.running.group().membership();
         (
             membership.voter_ids().collect(),
-            membership.learner_ids().collect(),
+            membership.non_write_voter_ids().collect(),
         )
     }
 

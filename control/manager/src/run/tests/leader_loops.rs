@@ -178,12 +178,15 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
         .unwrap();
     let raft = one.running.group().core();
     until("the snapshot is built", || {
-        raft.metrics().borrow().snapshot.is_some()
+        raft.metrics().borrow_watched().snapshot.is_some()
     })
     .await;
-    let upto = raft.metrics().borrow().snapshot.unwrap().index;
+    let upto = raft.metrics().borrow_watched().snapshot.unwrap().index;
     raft.trigger().purge_log(upto).await.unwrap();
-    until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
+    until("the log is purged", || {
+        raft.metrics().borrow_watched().purged.is_some()
+    })
+    .await;
     let two = one.join_manager().await;
     assert!(two.has("n19"));
     let (member_info, identity) = {

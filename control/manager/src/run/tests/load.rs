@@ -32,6 +32,52 @@ async fn slow_disks_cause_no_election() {
 }
 
 #[skep_sim_kernel::test]
+async fn purge_on_slow_disk_causes_no_election() {
+    let nodes = three_managers().await;
+    let term = nodes[0].term();
+    let raft = nodes[0].running.group().core();
+    raft.trigger().snapshot().await.unwrap();
+    until("the snapshot is built", || {
+        raft.metrics().borrow_watched().snapshot.is_some()
+    })
+    .await;
+    slow_disks(&nodes[..1], DISK_DELAY).await;
+    raft.trigger().purge_log(u64::MAX).await.unwrap();
+    nodes[0].write("after").await.unwrap();
+    assert!(raft.metrics().borrow_watched().purged.is_some());
+    assert!(nodes.iter().all(|node| node.term() == term));
+    slow_disks(&nodes, Duration::ZERO).await;
+    stop_all(nodes).await;
+}
+
+#[skep_sim_kernel::test]
+async fn managers_with_slow_disks_elect_a_leader() {
+    let nodes = three_managers().await;
+    slow_disks(&nodes, DISK_DELAY).await;
+    nodes[0].running.cut_off(true);
+    sleep(Duration::from_secs(90)).await;
+    let term = nodes[1].term();
+    nodes[1].write("after").await.unwrap();
+    assert_eq!(nodes[1].term(), term);
+    slow_disks(&nodes, Duration::ZERO).await;
+    stop_all(nodes).await;
+}
+
+/// The followers commit the entry without the leader.
+#[skep_sim_kernel::test]
+async fn leader_applies_only_entries_on_its_disk() {
+    let nodes = three_managers().await;
+    slow_disks(&nodes[..1], Duration::from_secs(3600)).await;
+    let manager = nodes[0].running.manager.clone();
+    let write = tokio::spawn(async move { manager.propose(network("early")).await });
+    until("a follower has applied it", || nodes[1].has("early")).await;
+    assert!(nodes[0].leads() && !nodes[0].has("early"));
+    slow_disks(&nodes, Duration::ZERO).await;
+    write.await.unwrap().unwrap();
+    stop_all(nodes).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     let nodes = three_managers().await;
     slow_disks(&nodes[..1], Duration::from_secs(3600)).await;
@@ -136,7 +182,7 @@ async fn log_with_few_large_entries_is_compacted() {
         .await
         .unwrap();
     until("the log is purged", || {
-        group.core().metrics().borrow().purged.is_some()
+        group.core().metrics().borrow_watched().purged.is_some()
     })
     .await;
     let late = one.join_manager().await;

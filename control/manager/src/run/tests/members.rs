@@ -143,10 +143,11 @@ async fn just_failed_manager_does_not_count_for_quorum() {
     two.running.manager.check_removal(3).await.unwrap();
     two.write("after").await.unwrap();
 
-    // Simulates the death of the third manager between the quorum check and the change.
+    // Simulates the death of the third manager between the quorum check and the change. The second manager
+    // stays a learner, so that it still gets heartbeats.
     let raft = one.running.group().core().clone();
     let out = openraft::ChangeMembers::RemoveVoters([2].into());
-    let stuck = tokio::spawn(async move { raft.change_membership(out, false).await });
+    let stuck = tokio::spawn(async move { raft.change_membership(out, true).await });
     until("the follower knows that its leader cannot commit", || {
         two.running.manager.leader().borrow().is_none()
     })
@@ -163,36 +164,23 @@ async fn just_failed_manager_does_not_count_for_quorum() {
 }
 
 #[skep_sim_kernel::test]
-async fn leader_recovers_from_cancelled_transfer() {
+async fn swarm_recovers_from_failed_transfer() {
     let one = first_manager().await;
     let two = one.join_manager().await;
-    let proposer = &one.running.proposer;
-    // The successor's vote waits for its disk, so the leader transfer is still in progress when it is
-    // dropped.
-    two.running.group().slow_disk(Duration::from_millis(500));
-    let yielding = async {
-        while !proposer.is_transferring() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let transfer = async {
-        while !proposer.transfer_leadership().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = yielding => {}
-        _ = timeout(TIMEOUT, transfer) => panic!("the hand-over was not cut short"),
-    }
-    two.running.group().slow_disk(Duration::ZERO);
-    two.write("meanwhile").await.unwrap();
-    let end = Instant::now() + TIMEOUT;
-    while !one.leads() {
-        assert!(Instant::now() < end, "the first manager leads again");
-        two.running.proposer.transfer_leadership().await;
-        sleep(Duration::from_millis(20)).await;
-    }
+    two.running.cut_off(true);
+    assert!(!one.running.proposer.transfer_leadership().await);
+    two.running.cut_off(false);
+    one.write("after").await.unwrap();
     one.running.manager.barrier().await.unwrap();
     stop_all([one, two]).await;
+}
+
+/// The successor may be removed while the transfer begins. No other manager can then start an election.
+#[skep_sim_kernel::test]
+async fn only_voter_recovers_from_transfer_to_former_member() {
+    let one = first_manager().await;
+    let raft = one.running.group().core();
+    raft.trigger().transfer_leader(2).await.unwrap();
+    one.write("after").await.unwrap();
+    stop_all([one]).await;
 }

@@ -73,12 +73,15 @@ async fn missing_required_snapshot_is_detected() {
     let raft = node.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
-        raft.metrics().borrow().snapshot.is_some()
+        raft.metrics().borrow_watched().snapshot.is_some()
     })
     .await;
-    let upto = raft.metrics().borrow().snapshot.unwrap().index;
+    let upto = raft.metrics().borrow_watched().snapshot.unwrap().index;
     raft.trigger().purge_log(upto).await.unwrap();
-    until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
+    until("the log is purged", || {
+        raft.metrics().borrow_watched().purged.is_some()
+    })
+    .await;
     drop(raft);
     let stopped = node.halt().await;
     std::fs::remove_file(stopped.directory.path().join("raft/raft.snapshot")).unwrap();

@@ -5,7 +5,7 @@ use skep_orchestrator::trusted_roots;
 use super::*;
 use crate::ca::UnlockKey;
 use crate::rpc::client::NodeClient;
-use crate::rpc::wire::{AppendRequest, HeartbeatRequest, VoteRequest};
+use crate::rpc::wire::{AppendRequest, TransferLeaderRequest, VoteRequest};
 
 fn voters(node: &Node) -> Vec<u64> {
     node.running.group().membership().voter_ids().collect()
@@ -273,20 +273,22 @@ async fn manager_rejects_rpcs_for_other_raft_id() {
     let own = two.running.raft_id;
     let member = membership.get_node(&two.running.raft_id).unwrap();
     let mut client = one.running.group().peers().raft(member).unwrap();
-    let vote = Some(crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into());
+    let vote = Some(crate::raft::types::Vote::new_committed(one.term().into(), one.running.raft_id).into());
     for (to, is_accepted) in [(own, true), (0, false), (own + 1, false)] {
         let append = AppendRequest {
             vote,
             to,
             ..Default::default()
         };
-        assert_eq!(client.append(append).await.is_ok(), is_accepted);
-        let request = HeartbeatRequest {
-            leader: one.running.raft_id,
+        assert_eq!(client.append(append.clone()).await.is_ok(), is_accepted);
+        assert_eq!(client.heartbeat(append).await.is_ok(), is_accepted);
+        // The vote is not the current one, so the request has no effect.
+        let transfer = TransferLeaderRequest {
+            vote: vote.map(|vote| crate::raft::record::VoteRecord { term: 0, ..vote }),
             to,
             ..Default::default()
         };
-        assert_eq!(client.heartbeat(request).await.is_ok(), is_accepted);
+        assert_eq!(client.transfer_leader(transfer).await.is_ok(), is_accepted);
         let vote_request = VoteRequest {
             vote,
             to,

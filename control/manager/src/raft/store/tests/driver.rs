@@ -1,11 +1,8 @@
 //! Uses a manager's real store as openraft does, and notifies the oracle when a change begins and when it is
 //! acknowledged.
 
-use std::io::Cursor;
-
-use futures_util::FutureExt;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::{CommittedLeaderId, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
+use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use prost::Message;
 use skep_common::{chain, disk};
 use skep_model::feature_level::LATEST;
@@ -80,18 +77,19 @@ impl<'a> Driver<'a> {
             // A new manager syncs the state directory when it writes `node.json`.
             disk::sync_parent_dir(&dir)?;
         }
-        let (mut log, mut machine, past, _) = store.open(&dir, "swarm", &"node".into(), 1).await?;
+        let (mut log, mut machine, past) = store.open(&dir, "swarm", &"node".into(), 1).await?;
         StorageHelper::new(&mut log, &mut machine)
+            .with_id(1)
             .get_initial_state()
             .await?;
         let entries = log.try_get_log_entries(..).await?;
-        let snapshot = *machine.snapshot_end().borrow();
+        let snapshot = machine.snapshot_end();
         let mut content = Content {
             is_made: true,
             vote: log
                 .vote()?
-                .map(|vote| (vote.leader_id.term, vote.leader_id.node_id)),
-            purged: log.purged()?,
+                .map(|vote| (vote.leader_id.term.0, vote.leader_id.node_id)),
+            purged: log.purged(),
             entries: entries.iter().map(|entry| entry.log_id).collect(),
             snapshot,
             reached: past.committed().entry(),
@@ -163,7 +161,7 @@ impl<'a> Driver<'a> {
             (Op::FinishSnapshot, ..) => self.finish_snapshot().await?,
             (Op::Purge, _, Some(upto)) => {
                 let after = self.begin(|content| content.purge(upto));
-                self.log.purge(upto).await?;
+                self.purge(upto).await?;
                 self.acknowledge(after);
             }
             (Op::InstallAhead, ..) => {
@@ -203,7 +201,7 @@ impl<'a> Driver<'a> {
         self.leaders.term += 1;
         let term = self.leaders.term;
         let candidate = 1 + rng.below(3) as u64;
-        let mut vote = Vote::new(term, candidate);
+        let mut vote = Vote::new(Term(term), candidate);
         vote.committed = rng.one_in(2);
         let after = self.begin(|content| content.vote = Some((term, candidate)));
         self.log.save_vote(&vote).await?;
@@ -212,7 +210,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn append(&mut self, rng: &mut SeededRng) -> Result<(), Stop> {
-        let leader = CommittedLeaderId::new(self.leaders.term, 1);
+        let leader = log_id(self.leaders.term, 1, 0).leader_id;
         let mut entries = Vec::new();
         let mut last = self.content.last();
         for _ in 0..=rng.below(3) {
@@ -235,7 +233,7 @@ impl<'a> Driver<'a> {
     async fn truncate(&mut self, from: LogId) -> Result<(), Stop> {
         self.leaders.term += 1;
         let after = self.begin(|content| content.entries.retain(|id| id.index < from.index));
-        self.log.truncate(from).await?;
+        self.log.truncate_after(after.last()).await?;
         self.acknowledge(after);
         Ok(())
     }
@@ -249,7 +247,7 @@ impl<'a> Driver<'a> {
         let due = self.content.entries.iter().filter(is_due);
         let entries: Vec<LogEntry> = due.map(|id| self.leaders.entry(*id).clone()).collect();
         self.log.save_committed(upto).await?;
-        self.machine.apply(entries).await?;
+        self.machine.apply_entries(entries)?;
         self.applied = upto;
         Ok(())
     }
@@ -269,8 +267,8 @@ impl<'a> Driver<'a> {
     fn other_history(&mut self, index: u64) -> LogId {
         self.leaders.term += 1;
         // The current term is a Raft id that no leader has had, and is higher than all earlier ids.
-        let term = self.applied.map_or(1, |id| id.leader_id.term);
-        let leader = CommittedLeaderId::new(term, self.leaders.term);
+        let term = self.applied.map_or(1, |id| id.leader_id.term.0);
+        let leader = log_id(term, self.leaders.term, 0).leader_id;
         let mut last = self.leaders.make(self.applied, leader, 20).log_id;
         while last.index < index {
             last = self.leaders.make(Some(last), leader, 20).log_id;
@@ -278,8 +276,12 @@ impl<'a> Driver<'a> {
         last
     }
 
-    /// openraft installs and purges at the same time. Here the purge goes first and gets as far as the store
-    /// lets it.
+    async fn purge(&mut self, upto: LogId) -> Result<(), Stop> {
+        self.log.purge(upto).await?;
+        // The writer works in order, so the purge is on disk after this empty write.
+        Ok(self.log.blocking_append(Vec::new()).await?)
+    }
+
     async fn install(&mut self, end: LogId) -> Result<(), Stop> {
         let meta = SnapshotMeta {
             last_log_id: Some(end),
@@ -293,17 +295,8 @@ impl<'a> Driver<'a> {
             content.snapshot = Some(end);
             content.purge(end);
         });
-        let mut log = self.log.clone();
-        let mut purge = std::pin::pin!(log.purge(end));
-        let early = purge.as_mut().now_or_never();
-        // The writer works in order, so a purge that has reached the writer is done after this empty write.
-        self.log.blocking_append(Vec::new()).await?;
-        let body = Box::new(Cursor::new(body.encode_to_vec()));
-        self.machine.install_snapshot(&meta, body).await?;
-        match early {
-            Some(outcome) => outcome?,
-            None => purge.await?,
-        }
+        self.machine.install_snapshot(&meta, body.encode_to_vec()).await?;
+        self.purge(end).await?;
         self.applied = Some(end);
         self.acknowledge(after);
         Ok(())
@@ -320,7 +313,7 @@ impl<'a> Driver<'a> {
             self.content.reached
         };
         let after = self.begin(|content| content.reached = reached);
-        self.past.store(self.applied, &Vote::new(term, candidate))?;
+        self.past.store(self.applied, &Vote::new(Term(term), candidate))?;
         self.acknowledge(after);
         Ok(())
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use prost::Message;
 use skep_model::{Change, Command, CreateNetwork, RequestId};
 use skep_orchestrator::state::ClusterState;
@@ -114,7 +114,7 @@ pub struct Leaders {
 impl Leaders {
     /// Creates the entry after `previous`. Its command has about `size` bytes, and stores its response in the
     /// state.
-    pub fn make(&mut self, previous: Option<LogId>, leader: CommittedLeaderId<u64>, size: usize) -> LogEntry {
+    pub fn make(&mut self, previous: Option<LogId>, leader: LeaderId, size: usize) -> LogEntry {
         let log_id = LogId::new(leader, previous.map_or(0, |id| id.index + 1));
         let command = Command {
             change: Some(Change::CreateNetwork(CreateNetwork {

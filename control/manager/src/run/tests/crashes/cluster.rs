@@ -185,7 +185,15 @@ impl Swarm {
         // No manager may receive something that another manager wrote after its image was taken.
         self.hosts.iter().for_each(|host| host.running.cut_off(true));
         let acknowledged = Arc::new(Mutex::new(self.acknowledged.lock().clone()));
-        let vote = |host: &Host| host.running.group().core().metrics().borrow().vote.leader_id;
+        let vote = |host: &Host| {
+            host.running
+                .group()
+                .core()
+                .metrics()
+                .borrow_watched()
+                .vote
+                .leader_id
+        };
         let left: Vec<_> = self
             .hosts
             .iter()
@@ -244,11 +252,14 @@ async fn follower_recovers_from_full_disk_during_snapshot() {
         raft.trigger().snapshot().await.unwrap();
         let reaches = |id: Option<crate::raft::types::LogId>| id.is_some_and(|id| id.index >= index);
         until("the snapshot is built", || {
-            reaches(raft.metrics().borrow().snapshot)
+            reaches(raft.metrics().borrow_watched().snapshot)
         })
         .await;
         raft.trigger().purge_log(index).await.unwrap();
-        until("the log is purged", || reaches(raft.metrics().borrow().purged)).await;
+        until("the log is purged", || {
+            reaches(raft.metrics().borrow_watched().purged)
+        })
+        .await;
     }
     disk.fail(Fault {
         failure: Failure::Full,
