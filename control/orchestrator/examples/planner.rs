@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use peak_alloc::PeakAlloc;
 use serde_json::{Value, json};
 use skep_model::*;
-use skep_orchestrator::plan::{Plan, SkipCache, plan};
+use skep_orchestrator::plan::{Plan, PlanTime, SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::task_failures::FailureTracker;
 
@@ -188,7 +188,8 @@ impl Swarm {
             *ids += 1;
             format!("t{ids:09}")
         };
-        let plan = plan(&self.state, self.now, &mut new_id, &self.failures, &self.rest);
+        let time = PlanTime::new(self.now);
+        let plan = plan(&self.state, time, &mut new_id, &self.failures, &self.rest);
         self.planning += start.elapsed();
         plan
     }

@@ -31,6 +31,18 @@ pub fn effective_time(local: Timestamp, expected: Timestamp) -> Timestamp {
     }
 }
 
+/// Whether a stored time of a past event is so far after `now` that one of the two clocks must be wrong. Two
+/// managers with right clocks may each be off by the tolerance.
+pub fn is_future(stored: Timestamp, now: Timestamp) -> bool {
+    stored > now.saturating_add(2 * TOLERANCE)
+}
+
+/// Whether `delay` has passed since `start`. Also true if `start` [`is_future`], so use this only for delays
+/// that may safely be cut short, such as the delay before a retry.
+pub fn has_elapsed(start: Timestamp, delay: Nanos, now: Timestamp) -> bool {
+    now >= start.saturating_add(delay) || is_future(start, now)
+}
+
 /// Returns how far the `local` clock is ahead of the median of the other clocks. A negative result means that
 /// it is behind. `clocks` must be sorted and include `local`. The result is 0 if `local` lies between the two
 /// middle values, or if there is no other clock.

@@ -19,6 +19,7 @@ mod schedule;
 mod skip_cache;
 mod slot;
 mod task_reaper;
+mod time;
 mod update;
 mod volume_moves;
 
@@ -33,6 +34,7 @@ pub use round::Plan;
 use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};
 use skip_cache::DirtyServices;
 pub use skip_cache::SkipCache;
+pub use time::PlanTime;
 
 /// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each
 /// floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped.
@@ -42,16 +44,18 @@ pub use skip_cache::SkipCache;
 /// an earlier leader's decisions. (Even then, `apply` refuses to create a duplicate task in a slot.)
 pub fn plan(
     state: &ClusterState,
-    now: Timestamp,
+    time: PlanTime,
     new_id: &mut dyn FnMut() -> String,
     failures: &FailureTracker,
     skip_cache: &SkipCache,
 ) -> Plan {
+    let now = time.now();
     let dirty = skip_cache.dirty_services(state, now);
     let (services, waiting) = collect_tasks(state, &dirty);
     let mut round = Round {
         state,
         now,
+        time,
         new_id,
         plan: Plan {
             ranks: floating_ip::rank(state),

@@ -39,3 +39,4 @@ mod volume_replication;
 mod volume_scalability;
 mod volume_sharing;
 mod world;
+mod wrong_clock;

@@ -9,7 +9,7 @@ use prost::Message;
 use skep_fuzz::reach;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::plan::{SkipCache, plan};
+use skep_orchestrator::plan::{PlanTime, SkipCache, plan};
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned};
 use skep_orchestrator::task_failures::FailureTracker;
 use skep_orchestrator::{check, feature_level};
@@ -118,7 +118,7 @@ impl World {
             };
             let mut plan = plan(
                 &self.state,
-                self.now,
+                PlanTime::new(self.now),
                 &mut new_id,
                 &self.failures,
                 &SkipCache::default(),

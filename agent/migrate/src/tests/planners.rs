@@ -36,7 +36,8 @@ pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
             count += 1;
             format!("t{index}-{count}")
         };
-        let planned = plan::plan(state, now, &mut new_id, &Default::default(), &Default::default());
+        let time = plan::PlanTime::new(now);
+        let planned = plan::plan(state, time, &mut new_id, &Default::default(), &Default::default());
         if planned.steps.is_empty() {
             break;
         }

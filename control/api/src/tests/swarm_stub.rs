@@ -18,7 +18,7 @@ use skep_model::id::{RaftId, object_id};
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::plan::{SkipCache, plan};
+use skep_orchestrator::plan::{PlanTime, SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::task_failures::FailureTracker;
 use tokio::net::TcpStream;
@@ -74,7 +74,7 @@ impl Inner {
             };
             let plan = plan(
                 &self.state,
-                now,
+                PlanTime::new(now),
                 &mut new_id,
                 &FailureTracker::default(),
                 &SkipCache::default(),

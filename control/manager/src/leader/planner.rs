@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_common::chain;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::plan::{SkipCache, plan};
+use skep_orchestrator::plan::{PlanTime, SkipCache, plan};
 use skep_orchestrator::task_failures::FailureTracker;
 
 use super::log_access::Log;
@@ -31,13 +31,16 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut state = log.state();
     let mut failures = FailureTracker::default();
     let mut skip_cache = SkipCache::default();
+    let mut time = PlanTime::new(log.now());
     let mut rounds: u64 = 0;
     let mut throttle = Throttle::default();
     loop {
         let current = state.borrow_and_update().clone();
         let period = write_throttle::period(&current);
-        let time = log.now();
-        failures.observe(&current, time);
+        if time.advance(log.now()) {
+            skip_cache = SkipCache::default();
+        }
+        failures.observe(&current, time.now());
         skip_cache.prepare(&current);
         let plan = plan(
             &current,

@@ -44,6 +44,8 @@ struct Script {
     responses: Mutex<VecDeque<ScriptedResponse>>,
     proposed: Mutex<Vec<Change>>,
     began: Instant,
+    /// How far the clock is ahead.
+    ahead: Mutex<Nanos>,
 }
 
 impl Log for Script {
@@ -52,7 +54,7 @@ impl Log for Script {
     }
 
     fn now(&self) -> Timestamp {
-        EPOCH + self.began.elapsed().as_nanos() as Timestamp
+        EPOCH + *self.ahead.lock() + self.began.elapsed().as_nanos() as Timestamp
     }
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
@@ -174,6 +176,7 @@ impl Leader {
             responses: Mutex::default(),
             proposed: Mutex::default(),
             began: Instant::now(),
+            ahead: Mutex::default(),
         };
         let (sender, mut events) = mpsc::channel(64);
         let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));

@@ -3,13 +3,14 @@
 //! when a run is due.
 //!
 //! Each scheduled time is handled only once: a command is refused unless its scheduled time is later than the
-//! last handled time.
+//! last handled time. The exception is a last handled time in the future, which comes from a wrong clock.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
+use crate::clock_skew::is_future;
 use crate::cron::{SWARM_CRONJOB_LABEL, is_swarm_cronjob, raw_schedule, swarm_labels};
 use crate::errors::{failed_precondition, not_found};
 use crate::state::*;
@@ -24,9 +25,11 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
             "service {name} cannot run: it has no schedule"
         )));
     };
+    let last_handled = cron.last_handled;
+    let is_handled = |tick| tick <= last_handled && !is_future(last_handled, at.now);
     match c.state() {
         RunState::Complete | RunState::Failed | RunState::Replaced => finish_run(cron, at, c),
-        _ if c.tick.is_some_and(|tick| tick <= cron.last_handled) => {
+        _ if c.tick.is_some_and(is_handled) => {
             return Err(failed_precondition(format!(
                 "this run of {name} was decided on before"
             )));
@@ -37,8 +40,8 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
         }
         RunState::Skipped | RunState::Missed => record_skipped(cron, c),
     }
-    if let Some(tick) = c.tick {
-        cron.last_handled = tick.max(cron.last_handled);
+    if let Some(tick) = c.tick.filter(|tick| !is_handled(*tick)) {
+        cron.last_handled = tick;
     }
     trim_history(cron, c.history_limit);
     at.touch(&mut service.meta);

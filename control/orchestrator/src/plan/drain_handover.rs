@@ -25,9 +25,7 @@ pub fn waits_until(round: &Round, task: &Task) -> Option<Timestamp> {
         && service.cron.is_none()
         && !task.preassigned
         && !pins::is_pinned(round.state, task);
-    let until = node
-        .drained_at?
-        .saturating_add(update_settings::deadline(service));
+    let until = round.delay_end(node.drained_at?, update_settings::deadline(service));
     (is_movable && is_healthy(task) && until > round.now).then_some(until)
 }
 

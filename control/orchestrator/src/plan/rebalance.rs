@@ -87,7 +87,7 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
         .flatten()
         .filter(|t| t.is_rebalance)
         .filter_map(|t| t.failed_at);
-    if let Some(until) = failed.max().map(|at| at + FAILURE_BACKOFF)
+    if let Some(until) = failed.map(|at| round.delay_end(at, FAILURE_BACKOFF)).max()
         && until > round.now
     {
         round.wake_at(until);

@@ -77,10 +77,23 @@ fn is_counted(task: &Task) -> bool {
         .is_some_and(|at| task.startup_until.is_none_or(|until| at >= until))
 }
 
+fn restart_delay(task: &Task) -> Nanos {
+    let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
+    delay.unwrap_or(RESTART_DELAY)
+}
+
+/// The end of the delay before `task` starts, if that delay is still running.
+fn pending_delay(round: &Round, slot: &[&Task], task: &Task) -> Option<Timestamp> {
+    let not_before = task.start_not_before?;
+    // The delay comes from the task's predecessor, which may have another spec.
+    let delay = slot.iter().map(|t| restart_delay(t)).max()?;
+    let end = round.delay_end(not_before.saturating_sub(delay), delay);
+    (end > round.now).then_some(end)
+}
+
 /// The earliest time at which the task's replacement may start, or `None` if it may start at once.
 pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
-    let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
-    match (reason, delay.unwrap_or(RESTART_DELAY)) {
+    match (reason, restart_delay(task)) {
         (ReplaceReason::NodeLost | ReplaceReason::Outdated, _) | (ReplaceReason::Ended, 0) => None,
         (ReplaceReason::Ended, delay) => Some(round.now.saturating_add(delay)),
     }
@@ -89,9 +102,9 @@ pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Op
 /// Returns the time before which the task's replacement must not be created. This applies only to a task that
 /// ended during its own restart delay, for example because its image is missing. The replacement waits for
 /// the end of that delay, or the slot would be retried in a tight loop.
-pub fn delayed_until(round: &Round, task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
+pub fn delayed_until(round: &Round, slot: &[&Task], task: &Task, reason: ReplaceReason) -> Option<Timestamp> {
     let was_waiting = reason == ReplaceReason::Ended && task.desired_state == TaskState::Ready;
-    task.start_not_before.filter(|at| was_waiting && *at > round.now)
+    pending_delay(round, slot, task).filter(|_| was_waiting)
 }
 
 /// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the
@@ -110,7 +123,7 @@ pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
             if round.touched.contains(&task.id) {
                 continue;
             }
-            if let Some(at) = task.start_not_before.filter(|at| *at > round.now) {
+            if let Some(at) = pending_delay(round, slot, task) {
                 round.wake_at(at);
             } else if !is_blocked(round, slot) {
                 let desired = if task.job_iteration.is_some() {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
+use super::time::PlanTime;
 use crate::state::*;
 
 /// The maximum number of steps in one Raft log entry.
@@ -63,6 +64,7 @@ impl<'a> Services<'a> {
 pub struct Round<'a, 'n> {
     pub state: &'a ClusterState,
     pub now: Timestamp,
+    pub time: PlanTime,
     pub new_id: &'n mut dyn FnMut() -> String,
     pub plan: Plan,
     /// The ids of tasks that this round's plan already changes. Their records in `state` are out of date.
@@ -99,6 +101,12 @@ impl<'a> Round<'a, '_> {
             job_iteration,
             ..task
         }));
+    }
+
+    /// Returns the end of a delay that began at the stored time `start`. Use this for every delay, because
+    /// `start` may come from a wrong clock.
+    pub fn delay_end(&self, start: Timestamp, delay: Nanos) -> Timestamp {
+        self.time.delay_start(start).saturating_add(delay)
     }
 
     /// Requests another round at `when`, in which the current service is not skipped.

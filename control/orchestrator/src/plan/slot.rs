@@ -125,7 +125,7 @@ pub fn replace<'a>(
     reason: ReplaceReason,
     by_update: bool,
 ) {
-    if let Some(until) = restart::delayed_until(round, task, reason) {
+    if let Some(until) = restart::delayed_until(round, slot, task, reason) {
         round.wake_at(until);
         return;
     }

@@ -107,7 +107,10 @@ fn orphan_lost_tasks<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
             continue;
         };
         round.service_id = &task.service_id;
-        match node.down_since.map(|since| since + LOST_QUARANTINE_PERIOD) {
+        match node
+            .down_since
+            .map(|since| round.delay_end(since, LOST_QUARANTINE_PERIOD))
+        {
             Some(until) if until > round.now => round.wake_at(until),
             _ => round.add_step(TaskAction::Orphan(task.id.clone())),
         }

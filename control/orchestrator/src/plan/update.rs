@@ -218,7 +218,7 @@ impl<'a> Update<'a> {
     fn delayed_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
         let mut delayed = Vec::new();
         for task in &self.new_tasks {
-            if let Some(until) = settled_at(task).map(|at| at.saturating_add(self.config.delay))
+            if let Some(until) = settled_at(task).map(|at| round.delay_end(at, self.config.delay))
                 && until > round.now
             {
                 round.wake_at(until);
@@ -233,7 +233,7 @@ impl<'a> Update<'a> {
         let timeout = update_settings::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
         let mut draining = Vec::new();
         for task in &self.draining {
-            if let Some(until) = task.stop_requested_at.map(|at| at.saturating_add(timeout))
+            if let Some(until) = task.stop_requested_at.map(|at| round.delay_end(at, timeout))
                 && until > round.now
             {
                 round.wake_at(until);
@@ -275,16 +275,16 @@ impl<'a> Update<'a> {
 
     /// Whether the update's last new task has been monitored for long enough.
     fn is_over(&self, round: &mut Round) -> bool {
-        let Some(last) = self.new_tasks.iter().filter_map(|t| settled_at(t)).max() else {
-            return true;
-        };
         let monitor = update_settings::monitor(&self.config);
         let monitor_time = if self.config.delay >= monitor {
             self.config.delay.saturating_add(MONITOR_MARGIN)
         } else {
             monitor
         };
-        let until = last.saturating_add(monitor_time);
+        let settled = self.new_tasks.iter().filter_map(|t| settled_at(t));
+        let Some(until) = settled.map(|at| round.delay_end(at, monitor_time)).max() else {
+            return true;
+        };
         if until > round.now {
             round.wake_at(until);
         }

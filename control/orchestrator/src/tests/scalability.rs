@@ -10,7 +10,7 @@ use super::catalog::received;
 use super::world::{World, node, service_spec};
 use crate::assign::incremental_cache::Catalog;
 use crate::assign::node_view::View;
-use crate::plan::plan;
+use crate::plan::{PlanTime, plan};
 use crate::shared_map::VISITS;
 use crate::state::*;
 use crate::{floating_ip, gateway, snapshot, swarm_summary};
@@ -106,7 +106,7 @@ impl Leader {
             *next_id += 1;
             format!("t{next_id:06}")
         };
-        let plan = plan(state, *now, &mut new_id, failures, rest);
+        let plan = plan(state, PlanTime::new(*now), &mut new_id, failures, rest);
         rest.record(Arc::new(state.clone()), &plan);
         plan.changes()
     }

@@ -11,17 +11,20 @@ use skep_model::*;
 use super::catalog::Followers;
 use crate::assign::assign;
 use crate::check;
-use crate::plan::{Plan, SkipCache, plan};
+use crate::plan::{Plan, PlanTime, SkipCache, plan};
 use crate::state::*;
 use crate::task_failures::FailureTracker;
 
 /// A test fails if the planners have not settled after this many rounds.
 pub const MAX_ROUNDS: usize = 60;
+const START: Timestamp = 1_000 * SECOND;
 
 #[derive(Clone)]
 pub struct World {
     pub state: ClusterState,
     pub now: Timestamp,
+    /// The time of the leader's last plan.
+    pub time: PlanTime,
     pub failures: FailureTracker,
     pub rest: SkipCache,
     pub next_id: u32,
@@ -41,7 +44,8 @@ impl World {
     pub fn with_cluster(cluster: Cluster) -> World {
         let mut world = World {
             state: ClusterState::default(),
-            now: 1_000 * SECOND,
+            now: START,
+            time: PlanTime::new(START),
             failures: FailureTracker::default(),
             rest: SkipCache::default(),
             next_id: 0,
@@ -106,6 +110,9 @@ impl World {
     /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are
     /// skipped ([`SkipCache`]).
     pub fn next_plan(&mut self) -> Plan {
+        if self.time.advance(self.now) {
+            self.rest = SkipCache::default();
+        }
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
         let (full_plan, _) = self.plan_after(&SkipCache::default());
@@ -122,7 +129,7 @@ impl World {
             next += 1;
             format!("t{next:03}")
         };
-        let plan = plan(&self.state, self.now, &mut new_id, &self.failures, rest);
+        let plan = plan(&self.state, self.time, &mut new_id, &self.failures, rest);
         (plan, next)
     }
 

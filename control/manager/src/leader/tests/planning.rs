@@ -86,6 +86,30 @@ async fn pending_task_is_scheduled_when_node_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn task_is_restarted_after_clock_is_set_back() {
+    let log = planning();
+    *log.ahead.lock() = 3600 * SECOND;
+    log.create_service();
+    settle().await;
+    let mut report = TaskReport {
+        task_id: log.current().tasks.keys().next().unwrap().clone(),
+        ..Default::default()
+    };
+    report.status.state = TaskState::Failed.into();
+    let reports = ReportTasks {
+        node_id: "a".into(),
+        reports: vec![report],
+    };
+    log.apply(Change::ReportTasks(reports)).unwrap();
+    advance_seconds(1).await;
+    let has_task = |desired: TaskState| log.current().tasks.values().any(|t| t.desired_state == desired);
+    assert!(has_task(TaskState::Ready));
+    *log.ahead.lock() = 0;
+    advance_seconds(11).await;
+    assert!(has_task(TaskState::Running));
+}
+
+#[tokio::test(start_paused = true)]
 async fn planner_is_not_throttled_by_external_changes() {
     let log = planning();
     log.responses

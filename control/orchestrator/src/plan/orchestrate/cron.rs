@@ -44,10 +44,11 @@ pub fn reconcile<'a>(
     // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the
     // error.
     let Some(settings) = settings else { return };
-    if let Some(due) = settings.schedule.due(status.last_handled, round.now) {
+    let last_handled = round.time.delay_start(status.last_handled);
+    if let Some(due) = settings.schedule.due(last_handled, round.now) {
         handle_due(round, service, &settings, due, is_running);
     }
-    if let Some(next) = settings.schedule.next(status.last_handled, round.now) {
+    if let Some(next) = settings.schedule.next(last_handled, round.now) {
         round.wake_at(next);
     }
 }

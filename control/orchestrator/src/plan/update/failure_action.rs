@@ -71,7 +71,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     }
     let deadline = update_settings::deadline(service);
     for task in waiting {
-        let until = pinned::deadline_start(round.state, task).saturating_add(deadline);
+        let until = pinned::deadline_end(round, task, deadline);
         if until > round.now {
             round.wake_at(until);
             continue;

@@ -4,6 +4,7 @@
 use skep_model::*;
 
 use crate::plan::restart;
+use crate::plan::round::Round;
 use crate::state::*;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::start_decision::Reason;
@@ -51,11 +52,11 @@ pub fn is_ruled_out(state: &ClusterState, service: &Service, task: &Task) -> boo
     records.any(|record| lookup::is_pinned(state, record) && !pins::may_run_on(state, &new, &record.node_id))
 }
 
-/// The time from which `skep.update.deadline` counts for a new task. A task that has waited for the node with
-/// its data gets the full time after that node's last change.
-pub fn deadline_start(state: &ClusterState, task: &Task) -> Timestamp {
+/// The time at which `skep.update.deadline` ends for a new task. A task that has waited for the node with its
+/// data gets the full time after that node's last change.
+pub fn deadline_end(round: &Round, task: &Task, deadline: Nanos) -> Timestamp {
     let is_with_data = task.node_id.is_empty() || task.node_id == task.volume_node;
-    let node = state.nodes.get(&task.volume_node).filter(|_| is_with_data);
-    node.map_or(0, |node| node.meta.updated_at)
-        .max(task.meta.created_at)
+    let node = round.state.nodes.get(&task.volume_node).filter(|_| is_with_data);
+    node.map_or(0, |node| round.delay_end(node.meta.updated_at, deadline))
+        .max(round.delay_end(task.meta.created_at, deadline))
 }
