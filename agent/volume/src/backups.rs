@@ -22,8 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::run_while_leader;
-use skep_manager::{Clock, Manager};
+use skep_manager::{Manager, run_while_leader};
 use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
 use skep_model::{
@@ -50,7 +49,6 @@ const MAX_REPORT_CHARS: usize = 1500;
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
-    let start_due = |manager| start_due(manager, context.clock.clone());
     let leading = run_while_leader(context.manager.clone(), start_due);
     let store = Store::new(&context);
     let start = |assignment| run_job(Job::new(&context, assignment));
@@ -63,11 +61,11 @@ pub async fn run(context: NodeContext) {
     );
 }
 
-async fn start_due(manager: Arc<Manager>, clock: Clock) {
+async fn start_due(manager: Arc<Manager>) {
     loop {
         sleep(POLL_INTERVAL).await;
         let state = manager.state().borrow().clone();
-        let changes = schedule::changes(&state, clock.now(), &mut || object_id(rand::random()));
+        let changes = schedule::changes(&state, manager.now(), &mut || object_id(rand::random()));
         for change in changes {
             if let Err(error) = manager.propose_as_leader(change).await {
                 tracing::info!(error = %chain(&error), "cannot start or end a job on volumes");

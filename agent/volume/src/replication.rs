@@ -20,8 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::run_while_leader;
-use skep_manager::{Clock, Manager};
+use skep_manager::{Manager, run_while_leader};
 use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
 use skep_model::{
@@ -50,8 +49,7 @@ const MAX_ERROR_CHARS: usize = 1000;
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext, listener: Listener) {
-    let decide = |manager| run_planner(manager, context.clock.clone());
-    let leading = run_while_leader(context.manager.clone(), decide);
+    let leading = run_while_leader(context.manager.clone(), run_planner);
     let standby_store = &StandbyStore::new(Store::new(&context), context.cluster_id.clone());
     let start = |generation, assignment| {
         run_replication(
@@ -74,11 +72,11 @@ pub async fn run(context: NodeContext, listener: Listener) {
     tokio::join!(leading, reconcile(context.desired.clone(), start, sweep));
 }
 
-async fn run_planner(manager: Arc<Manager>, clock: Clock) {
+async fn run_planner(manager: Arc<Manager>) {
     loop {
         let began = Instant::now();
         let state = manager.state().borrow().clone();
-        let planned = plan(&state, clock.now(), &mut || object_id(rand::random()));
+        let planned = plan(&state, manager.now(), &mut || object_id(rand::random()));
         let pause = POLL_INTERVAL.max(BACKOFF_FACTOR * began.elapsed());
         if let Some(planned) = planned
             && let Err(error) = manager.propose_as_leader(Change::PlanReplication(planned)).await

@@ -36,6 +36,9 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
     /// Watches whether this manager is the leader, and has applied all entries of earlier leaders.
     fn is_leading(&self) -> watch::Receiver<bool>;
+    /// The swarm's time, which commands carry. Compare stored times with this time, because this node's own
+    /// clock may be wrong.
+    fn now(&self) -> Timestamp;
     /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if
     /// this manager is not the leader.
     fn applied_indexes(&self) -> BTreeMap<NodeId, u64>;
@@ -111,6 +114,10 @@ impl ManagerApi for LocalManager {
 
     fn is_leading(&self) -> watch::Receiver<bool> {
         self.is_leading.clone()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.group.clock().now()
     }
 
     fn applied_indexes(&self) -> BTreeMap<NodeId, u64> {

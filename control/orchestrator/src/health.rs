@@ -385,7 +385,7 @@ fn backup_is_missing(
         .iter()
         .map(|volume| record(state, &node.id, volume))
         .collect();
-    let is_late = schedule::due_at(state, &node.id, group)
+    let is_late = schedule::due_at(state, &node.id, group, observations.now.saturating_mul(SECOND))
         .is_some_and(|at| (at + schedule::GRACE_PERIOD) / SECOND < observations.now);
     let what = match records
         .iter()

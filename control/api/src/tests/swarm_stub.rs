@@ -306,6 +306,10 @@ impl ManagerApi for SwarmStub {
         Ok(())
     }
 
+    fn now(&self) -> Timestamp {
+        START
+    }
+
     fn log_stats(&self) -> LogStats {
         LogStats::default()
     }

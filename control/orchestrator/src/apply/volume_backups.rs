@@ -9,6 +9,7 @@ use super::context::{ApplyContext, ApplyResult};
 use super::volume_records::lifecycle::{
     ensure_records, start_generation, start_generation_from_backup, update,
 };
+use crate::clock_skew::is_future;
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
 use crate::volume::backups::schedule::{busy_reason, invalid_data_reason};
@@ -236,8 +237,11 @@ fn advance(
 
 fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
     // Ignore the backup if the volume's data was replaced after the job was created. Also ignore it if the
-    // volume is external, which means that its data is not stored on the node.
-    if record.since > job.created_at || record.state() == VolumeState::External {
+    // volume is external, which means that its data is not stored on the node. Times from different clocks do
+    // not show the order, and every backup would be ignored until the earlier clock has caught up.
+    let is_same_clock = is_future(record.since, at.now) == is_future(job.created_at, at.now);
+    let is_replaced = is_same_clock && record.since > job.created_at;
+    if is_replaced || record.state() == VolumeState::External {
         return;
     }
     record.backup_error.clone_from(&job.status.error);

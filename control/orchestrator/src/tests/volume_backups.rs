@@ -169,6 +169,23 @@ fn backups_follow_schedule_and_are_retried() {
 }
 
 #[test]
+fn times_from_a_wrong_clock_neither_delay_nor_repeat_backups() {
+    let both = || vec![(Backup, "data,log".to_string())];
+    for outcome in [Done, Failed] {
+        let mut world = world();
+        world.now += 365 * DAY;
+        create(&mut world, "db", &["data", "log"], |_| ());
+        world.settle();
+        assert_eq!(tick(&mut world), both());
+        report(&mut world, "j1", outcome);
+        world.now -= 365 * DAY;
+        assert_eq!(tick(&mut world), both(), "{outcome:?}");
+        report(&mut world, "j2", Done);
+        assert_eq!(tick(&mut world), [], "{outcome:?}");
+    }
+}
+
+#[test]
 fn overdue_backup_is_a_health_issue() {
     let mut world = with_database();
     tick(&mut world);

@@ -4,6 +4,7 @@
 use skep_model::*;
 
 use super::policy::{ConsistencyGroup, Policy};
+use crate::clock_skew::{has_elapsed, is_future};
 use crate::cron::TIMEZONE_LABEL;
 use crate::cron_schedule::Schedule;
 use crate::state::ClusterState;
@@ -43,9 +44,12 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
             let mut records = volumes
                 .iter()
                 .filter_map(|name| local_volumes::record(state, &node.id, name));
-            let is_backing_off =
-                records.any(|record| record.backup_failed_at.is_some_and(|at| now < at + RETRY_DELAY));
-            let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
+            let is_backing_off = records.any(|record| {
+                record
+                    .backup_failed_at
+                    .is_some_and(|at| !has_elapsed(at, RETRY_DELAY, now))
+            });
+            let is_due = due_at(state, &node.id, &group, now).is_some_and(|due| due <= now);
             let failed_precondition = || {
                 busy_reason(state, &node.id, &volumes)
                     .or_else(|| invalid_data_reason(state, &node.id, &volumes))
@@ -56,10 +60,8 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         }
     }
     let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_active());
-    let unpruned_since = repository
-        .pruned_at
-        .map_or(repository.since, |at| at.max(repository.since));
-    if is_idle && now >= unpruned_since + PRUNE_INTERVAL {
+    let mut unpruned_since = repository.pruned_at.into_iter().chain([repository.since]);
+    if is_idle && unpruned_since.all(|at| has_elapsed(at, PRUNE_INTERVAL, now)) {
         // Prune on the node that made the newest backup, because that node is known to reach the repository.
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && state.is_ready(&record.node_id));
@@ -92,7 +94,7 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
         other.kind() == VolumeJobKind::Backup
             && other.is_active()
             && other.number > job.number
-            && now >= other.created_at + MAX_WAIT_FOR_PRUNE
+            && has_elapsed(other.created_at, MAX_WAIT_FOR_PRUNE, now)
     };
     let is_overdue = job.kind() == VolumeJobKind::Prune
         && job.is_active()
@@ -159,8 +161,13 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
 }
 
 /// Returns when the group's next backup is due. If a volume's current generation has no backup yet, one is
-/// due as soon as a task has run on the data.
-pub fn due_at(state: &ClusterState, node_id: &NodeId, group: &ConsistencyGroup) -> Option<Timestamp> {
+/// due as soon as a task has run on the data. One is due `now` if the last backup seems to lie in the future.
+pub fn due_at(
+    state: &ClusterState,
+    node_id: &NodeId,
+    group: &ConsistencyGroup,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let repository = state.backup_repository.as_ref()?;
     let schedules = schedules(state, group);
     let records = group
@@ -182,8 +189,9 @@ pub fn due_at(state: &ClusterState, node_id: &NodeId, group: &ConsistencyGroup) 
                 .iter()
                 .filter(|(_, task)| local_volumes::node_with_data(task) == node_id);
             let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
-            (!schedules.is_empty()).then(|| first.max(repository.since))
+            (!schedules.is_empty()).then(|| first.max(repository.since).min(now))
         }
+        Some(saved) if is_future(saved, now) => (!schedules.is_empty()).then_some(now),
         Some(saved) => schedules
             .iter()
             .filter_map(|schedule| schedule.next(saved, saved))

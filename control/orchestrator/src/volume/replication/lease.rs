@@ -17,6 +17,7 @@ use skep_model::*;
 
 use super::failover;
 use super::policy::{ConsistencyGroup, is_too_old};
+use crate::clock_skew::has_elapsed;
 use crate::state::ClusterState;
 use crate::trusted_roots::digest;
 
@@ -55,7 +56,9 @@ pub fn plan(
             let blocks_retry = |volume_move: &VolumeMove| {
                 !volume_move.phase().is_decided()
                     || volume_move.phase() == MovePhase::Failed
-                        && volume_move.decided_at.is_some_and(|at| now - at < RETRY_DELAY)
+                        && volume_move
+                            .decided_at
+                            .is_some_and(|at| !has_elapsed(at, RETRY_DELAY, now))
             };
             let proposed = failover::propose(state, group.node_id, &group.volumes).ok();
             let proposed = proposed.filter(|volume_move| !loses_too_much(state, lease, volume_move));
