@@ -18,7 +18,7 @@ pub struct LogOptions {
         long = "log",
         value_name = "LEVEL[,PART=LEVEL...]",
         env = ENV_VAR,
-        default_value = "info,openraft=warn,netlink_proto=error,h2=error",
+        default_value = "info,openraft=error,netlink_proto=error,h2=error",
         value_parser = log_filter
     )]
     pub filter: String,

@@ -33,7 +33,7 @@ fn main() -> Result<()> {
     // Return empty pages at once, as `purge_eagerly` does in the agent.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    // The managers' own warnings, without those of openraft about the leader that the run kills.
+    // The managers' own warnings, without openraft's, which repeat at every retry.
     log.with_env_filter("off,skep_api=warn,skep_manager=warn").init();
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;

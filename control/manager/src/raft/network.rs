@@ -2,6 +2,7 @@
 //! `network/connection.rs` sends openraft's requests, and `handlers.rs` is the receiving side.
 
 mod connection;
+mod failure_log;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,7 @@ use crate::rpc::wire::control_client::ControlClient;
 use crate::rpc::wire::logs_client::LogsClient;
 use crate::rpc::wire::raft_client::RaftClient;
 use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
+use failure_log::FailureLog;
 
 pub use connection::rpc_timeout;
 
@@ -42,6 +44,7 @@ pub struct Peers {
     /// Whether this member is a leader that no quorum has acknowledged for a while.
     lacks_quorum: AtomicBool,
     confirmed: ConfirmedEntries,
+    failures: FailureLog,
     /// Total size of all entries sent, in bytes.
     #[cfg(test)]
     pub(crate) sent: std::sync::atomic::AtomicU64,
@@ -90,6 +93,7 @@ impl Peers {
             snapshot_progress: Mutex::default(),
             lacks_quorum: AtomicBool::default(),
             confirmed: ConfirmedEntries::default(),
+            failures: FailureLog::default(),
             #[cfg(test)]
             sent: Default::default(),
         }

@@ -14,6 +14,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use skep_common::chain;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -65,21 +66,27 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
 
 type RpcError = RPCError<TypeConfig>;
 
-/// Maps a gRPC status to openraft's error. A timeout is retried at once. Any other error causes a backoff, so
-/// that a refused connection is not retried in a tight loop.
-fn rpc_error(status: Status) -> RpcError {
-    match status.code() {
-        Code::DeadlineExceeded => RPCError::Network(NetworkError::new(&status)),
-        _ => RPCError::Unreachable(Unreachable::new(&status)),
-    }
-}
-
 /// Returns the timeout for a call that carries `bytes` of payload.
 pub fn rpc_timeout(bytes: u64) -> Duration {
     BASE_RPC_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
 impl Connection {
+    /// Logs a failed request, and maps its status to openraft's error. A timeout is retried at once. Any
+    /// other error causes a backoff, so that a refused connection is not retried in a tight loop.
+    fn rpc_error(&self, status: &Status) -> RpcError {
+        if self.peers.failures.record(self.target) {
+            tracing::warn!(
+                node_id = self.member.node_id.as_str(), address = self.member.address.as_str(),
+                error = %chain(status), "a Raft request to another manager failed"
+            );
+        }
+        match status.code() {
+            Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
+            _ => RPCError::Unreachable(Unreachable::new(status)),
+        }
+    }
+
     /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next
     /// call reconnects: TCP may take minutes to notice that a link works again.
     async fn await_response<T>(
@@ -204,7 +211,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // `Cancelled`.
             Err(_) => self.append_limit = AppendLimit::INITIAL,
         }
-        result.map_err(rpc_error)
+        result.map_err(|status| self.rpc_error(&status))
     }
 
     async fn full_snapshot(
@@ -238,14 +245,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             }
         });
         let chunks = stream::iter([first]).chain(rest);
-        let mut client = self.peers.bulk(&self.member).map_err(rpc_error)?;
+        let mut client = self
+            .peers
+            .bulk(&self.member)
+            .map_err(|status| self.rpc_error(&status))?;
         let call = self.await_response(
             deadline,
             client.install_snapshot(request_with_timeout(chunks, deadline)),
         );
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            reply = call => reply.map_err(rpc_error)?,
+            reply = call => reply.map_err(|status| self.rpc_error(&status))?,
         };
         let member_vote = Vote::from(reply.vote.unwrap_or_default());
         if member_vote == vote {
@@ -261,7 +271,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(rpc, false).await.map_err(rpc_error)
+        self.request_vote(rpc, false)
+            .await
+            .map_err(|status| self.rpc_error(&status))
     }
 
     async fn pre_vote(
@@ -269,7 +281,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(rpc, true).await.map_err(rpc_error)
+        self.request_vote(rpc, true)
+            .await
+            .map_err(|status| self.rpc_error(&status))
     }
 
     /// A refusal is returned as an error, because openraft only logs the outcome.
@@ -284,11 +298,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             last_log_id: rpc.last_log_id().copied().map(Into::into),
             to: self.target,
         };
-        let mut client = self.peers.heartbeat(&self.member).map_err(rpc_error)?;
+        let mut client = self
+            .peers
+            .heartbeat(&self.member)
+            .map_err(|status| self.rpc_error(&status))?;
         let reply = call_with_timeout(BASE_RPC_TIMEOUT, request, |request| {
             client.transfer_leader(request)
         });
-        reply.await.map(Ok).map_err(rpc_error)
+        reply.await.map(Ok).map_err(|status| self.rpc_error(&status))
     }
 
     fn backoff(&self) -> Option<Backoff> {
