@@ -227,7 +227,7 @@ fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics
         ),
         (
             "skep_raft_term",
-            "Rises with each election. It should rarely do so.",
+            "Rises with each election, by a large step. It should rarely change.",
             log.term,
         ),
         (
