@@ -2,7 +2,7 @@
 //! directory. Also finds out whether the volumes of a task are really local.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
@@ -13,10 +13,18 @@ use super::containers::container_name;
 use super::create::{CreateParams, label};
 use super::{Engine, EngineError, PLUGIN_TIMEOUT, WRITE_TIMEOUT, if_exists, ignore_not_found, with_timeout};
 
-/// A running container that has mounted a directory, or something inside it.
+/// A running container, and the paths of the host that it has mounted.
 pub struct MountUser {
     pub name: String,
     pub is_task: bool,
+    sources: Vec<PathBuf>,
+}
+
+impl MountUser {
+    /// Whether the container has mounted the directory, or something inside it.
+    pub fn uses(&self, dir: &Path) -> bool {
+        self.sources.iter().any(|source| source.starts_with(dir))
+    }
 }
 
 impl Engine {
@@ -141,26 +149,21 @@ impl Engine {
         }
     }
 
-    pub async fn mount_users(&self, dir: &Path) -> Result<Vec<MountUser>, EngineError> {
-        let has_mounted = |container: &ContainerSummary| {
-            let mut sources = container
+    /// Lists the running containers with their mounts.
+    pub async fn mount_users(&self) -> Result<Vec<MountUser>, EngineError> {
+        let user = |container: ContainerSummary| MountUser {
+            name: container_name(&container).unwrap_or_default(),
+            is_task: container
+                .labels
+                .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
+            sources: container
                 .mounts
-                .iter()
+                .into_iter()
                 .flatten()
-                .filter_map(|mount| mount.source.as_ref());
-            sources.any(|source| Path::new(source).starts_with(dir))
+                .filter_map(|mount| mount.source.map(PathBuf::from))
+                .collect(),
         };
-        let running = self.list(false, None).await?;
-        let mounters = running
-            .into_iter()
-            .filter(has_mounted)
-            .map(|container| MountUser {
-                name: container_name(&container).unwrap_or_default(),
-                is_task: container
-                    .labels
-                    .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
-            });
-        Ok(mounters.collect())
+        Ok(self.list(false, None).await?.into_iter().map(user).collect())
     }
 
     /// The name of a running container that may write to a parent of the directory. A container that may

@@ -13,7 +13,7 @@ use bollard::models::Volume;
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, disk};
 use skep_docker::engine::Engine;
-use skep_docker::engine::volumes::is_local;
+use skep_docker::engine::volumes::{MountUser, is_local};
 use skep_model::MoveAssignment;
 use skep_orchestrator::volume_data::bind_mounts::{check_path, is_dir, is_within};
 
@@ -49,6 +49,14 @@ impl From<Volume> for VolumeLocation {
             labels: volume.labels,
         }
     }
+}
+
+/// What [`Store::failed_precondition`] needs from the Docker Engine. Both queries are slow, so a caller with
+/// many volumes makes them once.
+pub struct EngineSnapshot {
+    pub data_root: PathBuf,
+    /// The running containers that are not tasks.
+    standalone: Vec<MountUser>,
 }
 
 impl Store {
@@ -105,21 +113,32 @@ impl Store {
         }
     }
 
+    pub async fn engine_snapshot(&self) -> Result<EngineSnapshot, VolumeError> {
+        let data_root = self.engine.info().await?.data_root;
+        let mut standalone = self.engine.mount_users().await?;
+        standalone.retain(|user| !user.is_task);
+        Ok(EngineSnapshot {
+            data_root,
+            standalone,
+        })
+    }
+
     /// Returns the reason why a move can neither read nor replace the volume, as a phrase to append to the
     /// volume's name.
     pub async fn failed_precondition(
         &self,
         volume: &str,
         found: &VolumeLocation,
+        snapshot: &EngineSnapshot,
     ) -> Result<Option<String>, VolumeError> {
         if !found.is_local {
             return Ok(Some(
                 "has a driver or options that keep its data elsewhere".to_string(),
             ));
         }
-        let docker = self.engine.info().await?.data_root;
+        let docker = &snapshot.data_root;
         if is_dir(volume) {
-            if let Some(reason) = self.failed_dir_precondition(volume, &docker).await? {
+            if let Some(reason) = self.failed_dir_precondition(volume, docker).await? {
                 return Ok(Some(reason));
             }
         } else if in_place(|| is_on_other_mount(&found.live, &docker.join("volumes")))? {
@@ -127,8 +146,7 @@ impl Store {
                 "is on another mount than Docker's other volumes".to_string(),
             ));
         }
-        let mounters = self.engine.mount_users(&found.live).await?;
-        let standalone = mounters.into_iter().find(|mounter| !mounter.is_task);
+        let standalone = snapshot.standalone.iter().find(|user| user.uses(&found.live));
         Ok(standalone.map(|standalone| {
             format!(
                 "is used by the container {}, which is not a task: stop it",
@@ -169,7 +187,8 @@ impl Store {
         let Some(found) = self.find(volume).await? else {
             return Ok(None);
         };
-        match self.failed_precondition(volume, &found).await? {
+        let snapshot = self.engine_snapshot().await?;
+        match self.failed_precondition(volume, &found, &snapshot).await? {
             Some(reason) => Err(VolumeError::permanent(format!("{volume} {reason}"))),
             None => Ok(Some(found)),
         }
@@ -202,7 +221,8 @@ impl Store {
 
     /// Fails if any running container has mounted the directory.
     pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), VolumeError> {
-        match self.engine.mount_users(live).await?.first() {
+        let users = self.engine.mount_users().await?;
+        match users.iter().find(|user| user.uses(live)) {
             Some(mounter) => Err(VolumeError::permanent(format!(
                 "the container {} uses {volume}",
                 mounter.name

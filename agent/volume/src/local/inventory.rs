@@ -12,7 +12,7 @@ use skep_orchestrator::volume_data::bind_mounts::is_dir;
 use skep_storage::Options;
 use tokio::time::{Instant, timeout_at};
 
-use super::data_dirs::{RETAINED_LABEL, Store, VolumeLocation};
+use super::data_dirs::{EngineSnapshot, RETAINED_LABEL, Store, VolumeLocation};
 use super::paths::{device_id, exists, has_data, nearest_existing};
 use crate::error::VolumeError;
 use crate::process::TRANSFER;
@@ -32,7 +32,8 @@ pub async fn respond(store: &Store, names: &str) -> InventoryResponse {
 async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
     let mut inventory = Inventory::default();
     let mut present = Vec::new();
-    let new_volumes = store.engine.info().await?.data_root.join("volumes");
+    let snapshot = store.engine_snapshot().await?;
+    let new_volumes = snapshot.data_root.join("volumes");
     for name in names.split(',') {
         if name == ALL_VOLUMES {
             let volumes = store.engine.volumes().await?.into_iter();
@@ -48,7 +49,7 @@ async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, Volu
     let deadline = Instant::now() + MEASURE_TIMEOUT;
     let measured: Vec<_> = present
         .into_iter()
-        .map(|(name, found)| inspect_volume(store, name, found, deadline))
+        .map(|(name, found)| inspect_volume(store, &snapshot, name, found, deadline))
         .collect();
     let measured: Vec<_> = stream::iter(measured)
         .buffer_unordered(MAX_CONCURRENT_MEASUREMENTS)
@@ -76,12 +77,13 @@ fn add_disk(inventory: &mut Inventory, name: &str, dir: &Path) -> Result<(), Vol
 /// Returns `None` for a directory that does not exist and that a move could create.
 async fn inspect_volume(
     store: &Store,
+    snapshot: &EngineSnapshot,
     name: String,
     found: VolumeLocation,
     deadline: Instant,
 ) -> Result<Option<(String, InventoryVolume)>, VolumeError> {
     let mut info = InventoryVolume {
-        failed_precondition: store.failed_precondition(&name, &found).await?,
+        failed_precondition: store.failed_precondition(&name, &found, snapshot).await?,
         is_empty: !found.is_local,
         is_retained: found.labels.contains_key(RETAINED_LABEL),
         ..InventoryVolume::default()
