@@ -72,7 +72,7 @@ fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
         time: Some(time(run.tick)),
         first: run.first_tick.filter(|first| *first != run.tick).map(time),
         is_manual: run.is_manual,
-        state: run.state().as_str().to_string(),
+        state: run.state(),
         started: run.started_at.map(time),
         ended: run.ended_at.map(time),
         text: run.message.clone(),

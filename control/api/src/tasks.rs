@@ -114,7 +114,7 @@ fn container_row(state: &ClusterState, task: &Task) -> ContainerInfo {
             .nodes
             .get(&task.node_id)
             .map(|node| node_name(node).to_string()),
-        state: task.status.state().as_str().to_string(),
+        state: task.status.state(),
         since: format_time(task.status.timestamp),
     }
 }

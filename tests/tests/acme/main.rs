@@ -15,7 +15,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, KeyPair};
 use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{from_title, title};
-use skep_model::api::certificates::CertificateRow;
+use skep_model::api::certificates::{CertificateRow, CertificateState};
 use skep_orchestrator::gateway::CERTIFICATE_LABEL;
 use skep_orchestrator::state::ClusterState;
 use skep_routing::certificate::{bundle, read};
@@ -145,7 +145,7 @@ async fn failing_domain_does_not_block_others() {
     assert_eq!(names(fixture.certificates(1).await), ["a.example.com"]);
     let failed = |state: &ClusterState| -> Vec<String> {
         let rows = fixture.rows(state).into_iter();
-        rows.filter(|row| row.state == "failed")
+        rows.filter(|row| row.state == CertificateState::Failed)
             .map(|row| row.title)
             .collect()
     };
@@ -168,7 +168,8 @@ async fn failure_is_reported_and_retried_on_the_other_port() {
     fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    let failed = |rows: Vec<CertificateRow>| rows.into_iter().find(|row| row.state == "failed");
+    let failed =
+        |rows: Vec<CertificateRow>| rows.into_iter().find(|row| row.state == CertificateState::Failed);
     fixture
         .until("the order has failed", |state| {
             failed(fixture.rows(state)).is_some()
@@ -190,7 +191,7 @@ async fn unreachable_server_is_reported() {
     fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    let failed = |row: &CertificateRow| row.state == "failed";
+    let failed = |row: &CertificateRow| row.state == CertificateState::Failed;
     fixture
         .until("the order has failed", |state| {
             fixture.rows(state).iter().any(failed)

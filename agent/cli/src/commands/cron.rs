@@ -6,6 +6,7 @@ use serde_json::json;
 use skep_client::escape;
 use skep_client::output::{Format, Output};
 use skep_host::say;
+use skep_model::StringEnum;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
 use super::service_lookup::with_suggestion;
@@ -111,7 +112,11 @@ fn format_services(response: &CronList) -> String {
             None => row.next.clone().unwrap_or_default(),
         };
         let last = match &row.last {
-            Some(last) => format!("{}, {}", last.state, last.time.as_deref().unwrap_or_default()),
+            Some(last) => format!(
+                "{}, {}",
+                last.state.as_str(),
+                last.time.as_deref().unwrap_or_default()
+            ),
             None => "none yet".to_string(),
         };
         [
@@ -141,7 +146,7 @@ fn format_history(runs: &[CronRun]) -> String {
         };
         [
             time,
-            run.state.clone(),
+            run.state.as_str().to_string(),
             text_or(run.started.as_deref(), "-"),
             text_or(run.ended.as_deref(), "-"),
             run.text.clone(),

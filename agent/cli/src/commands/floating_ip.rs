@@ -11,7 +11,7 @@ use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::ingress::{
     AddFloatingIpRequest, FloatingIpAdded, FloatingIpInfo, FloatingIpMoved, FloatingIpStatus,
-    FloatingIpStatusList, Ipv6Status, MoveFloatingIpRequest,
+    FloatingIpStatusList, HookState, Ipv6Status, MoveFloatingIpRequest,
 };
 
 use super::ingress::IPV6_ENDPOINT;
@@ -176,7 +176,7 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
         let addresses = fetch_floating_ips().await?;
         let row = find_row(&addresses, address).with_context(|| format!("{address} was removed"))?;
         let status = row.provider.as_ref();
-        if row.active_node.is_some() && status.is_none_or(|status| status.state == "assigned") {
+        if row.active_node.is_some() && status.is_none_or(|status| status.state == HookState::Assigned) {
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {

@@ -1,6 +1,7 @@
 //! `skep ps`: lists the containers of the swarm's tasks on all nodes. `docker ps` covers only one node.
 
 use skep_client::output::Format;
+use skep_model::StringEnum;
 use skep_model::api::containers::ContainerInfo;
 
 use super::service_lookup::fetch_containers;
@@ -46,7 +47,7 @@ fn table(containers: Vec<ContainerInfo>) -> String {
             .image
             .split_once('@')
             .map_or(row.image.as_str(), |(name, _)| name);
-        [id, name, node, &row.state, &since, image].map(String::from)
+        [id, name, node, row.state.as_str(), &since, image].map(String::from)
     });
     let rendered = tables::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
     rendered.unwrap_or_else(|| "no container of a task".to_string())

@@ -190,8 +190,8 @@ fn details(status: &Status) -> String {
         [
             task.id.as_str(),
             &task.name,
-            &task.desired,
-            &task.state,
+            task.desired.as_str(),
+            task.state.as_str(),
             &task.error,
         ]
     });

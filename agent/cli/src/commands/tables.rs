@@ -124,7 +124,7 @@ pub fn floating_ip_statuses(addresses: &[FloatingIpStatus]) -> String {
 pub fn provider(info: Option<&ProviderInfo>) -> String {
     match info {
         None => "-".to_string(),
-        Some(info) if info.detail.is_empty() => info.state.clone(),
+        Some(info) if info.detail.is_empty() => info.state.to_string(),
         Some(info) => format!("{}: {}", info.state, info.detail),
     }
 }

@@ -35,7 +35,7 @@ use skep_model::api::status::{
     Status, SwarmStatus, TaskSummary,
 };
 use skep_model::api::ui::{UiLink, UiStatus};
-use skep_model::{Flow, Role, StringEnum};
+use skep_model::{Flow, Role};
 use skep_monitoring::stats::disks;
 use skep_monitoring::{alerts, health, metrics};
 use skep_network::floating_ip::core::status::status_rows;
@@ -320,8 +320,8 @@ fn tasks(channels: &MemberChannels) -> Vec<TaskSummary> {
                 task.service.name,
                 task.slot_or_node_id(&channels.node_id)
             ),
-            desired: task.desired_state().as_str().to_string(),
-            state: state.get().as_str().to_string(),
+            desired: task.desired_state(),
+            state: state.get(),
             error: reported.map(|s| s.err.clone()).unwrap_or_default(),
         }
     };

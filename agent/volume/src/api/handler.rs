@@ -17,8 +17,9 @@ use skep_orchestrator::volume_data::{backup_labels, local_volumes};
 use skep_storage::backups::{Backup, Work};
 
 use super::requests::{
-    Body, GetRepository, JobRow, ListBackups, ListJobs, ListReplications, ProbeResult, RemoveRepository,
-    ReplicationBody, RepositoryConfig, RepositoryInfo, Request, SetRepository, StartJob, VolumeLocation,
+    Body, GetRepository, JobPhase, JobRow, ListBackups, ListJobs, ListReplications, ProbeResult,
+    RemoveRepository, ReplicationBody, RepositoryConfig, RepositoryInfo, Request, SetRepository, StartJob,
+    VolumeLocation,
 };
 use crate::backups::other_swarms;
 use crate::backups::worker_client::run_worker;
@@ -436,16 +437,17 @@ fn jobs(state: &ClusterState) -> Vec<JobRow> {
     jobs.sort_by_key(|job| job.number);
     let row = |job: &VolumeJob| JobRow {
         id: job.id.clone(),
-        kind: job.kind().as_str().to_string(),
+        kind: job.kind(),
         node: state.name_of_node(&job.node_id).to_string(),
         volumes: job.volumes.clone(),
         created_at: job.created_at / 1_000_000_000,
-        phase: if job.is_active() && !may_start(state, job) {
-            "waiting"
-        } else {
-            job.phase().as_str()
-        }
-        .to_string(),
+        phase: match job.phase() {
+            _ if job.is_active() && !may_start(state, job) => JobPhase::Waiting,
+            VolumeJobPhase::Working => JobPhase::Working,
+            VolumeJobPhase::Swapping => JobPhase::Swapping,
+            VolumeJobPhase::Done => JobPhase::Done,
+            VolumeJobPhase::Failed => JobPhase::Failed,
+        },
         is_open: job.is_active(),
         status: job.status.clone(),
     };

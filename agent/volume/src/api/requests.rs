@@ -1,9 +1,11 @@
 //! The requests of `POST /skep/volume-backups`, and the type of each response. No response contains a secret.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use skep_model::json::by_name;
 use skep_model::{
     ClusterId, MoveId, Nanos, NodeId, OpenEnum, RecoveryPoint, Timestamp, VolumeId, VolumeJobId,
     VolumeJobKind, VolumeJobStatus,
@@ -243,14 +245,33 @@ pub struct VolumeLocation {
 #[derive(Serialize, Deserialize)]
 pub struct JobRow {
     pub id: VolumeJobId,
-    pub kind: String,
+    #[serde(with = "by_name")]
+    pub kind: VolumeJobKind,
     pub node: String,
     pub volumes: Vec<String>,
     /// The creation time in Unix seconds.
     pub created_at: i64,
-    /// `waiting`, or the name of a [`skep_model::VolumeJobPhase`].
-    pub phase: String,
+    pub phase: JobPhase,
     pub is_open: bool,
     #[serde(flatten)]
     pub status: VolumeJobStatus,
+}
+
+/// A [`skep_model::VolumeJobPhase`] as users see it: a job that is queued behind another one is `Waiting`.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum JobPhase {
+    Waiting,
+    Swapping,
+    Done,
+    Failed,
+    /// A phase of a newer agent is read as this one.
+    #[serde(other)]
+    Working,
+}
+
+impl fmt::Display for JobPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }

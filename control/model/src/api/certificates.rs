@@ -1,5 +1,7 @@
 //! Types that list the gateway's certificates and DNS challenges.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /skep/gateway/certificates`.
@@ -38,10 +40,34 @@ pub struct CertificateRow {
     pub from: String,
     /// When the certificate expires, in RFC 3339 format.
     pub expires: Option<String>,
-    /// `valid`, `expired`, `unreadable`, `ordered` (an order is in flight), `failed` or `missing`.
-    pub state: String,
-    /// What is wrong, for users.
+    pub state: CertificateState,
+    /// Why the certificate is missing, unreadable or untrusted, or why its last order failed. Otherwise empty.
     pub error: String,
     /// When a failed order is retried, in RFC 3339.
     pub next: Option<String>,
+}
+
+/// The rows for the same names are listed in the order of the variants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CertificateState {
+    Expired,
+    /// The order has failed, and waits for its retry.
+    Failed,
+    /// A route needs the certificate, and there is no order yet.
+    Missing,
+    /// The order is in progress.
+    Ordered,
+    Unreadable,
+    Valid,
+    /// A state of a newer agent.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl fmt::Display for CertificateState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::TaskState;
+
 /// An entry of `GET /skep/containers`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -12,7 +14,8 @@ pub struct ContainerInfo {
     pub image: String,
     /// The node's name. `None` if the node was removed.
     pub node: Option<String>,
-    pub state: String,
+    #[serde(with = "crate::json::by_name")]
+    pub state: TaskState,
     /// The time of the task's last status, in RFC 3339.
     pub since: String,
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::RunState;
+
 /// The response to `GET` and `POST /skep/cron`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,7 +33,8 @@ pub struct CronRun {
     /// The first scheduled time, if the entry stands for a series of times that ends at `time`.
     pub first: Option<String>,
     pub is_manual: bool,
-    pub state: String,
+    #[serde(with = "crate::json::by_name")]
+    pub state: RunState,
     pub started: Option<String>,
     pub ended: Option<String>,
     /// The reason for `state`.

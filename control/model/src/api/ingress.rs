@@ -1,6 +1,8 @@
 //! Types for `skep floating-ip` and `skep ingress`. Nodes and services appear by name, and times are in RFC
 //! 3339.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::FloatingIpId;
@@ -41,9 +43,29 @@ impl FloatingIpStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProviderInfo {
-    /// `no-hook`, `checking`, `moving`, `assigned` or `failed`.
-    pub state: String,
+    pub state: HookState,
     pub detail: String,
+}
+
+/// How far the `--floating-ip-hook` of the active node has got with a floating IP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HookState {
+    /// The active node has no hook, but other nodes have one.
+    NoHook,
+    Moving,
+    Assigned,
+    Failed,
+    /// The hook has not reported yet. A state of a newer agent is read as this one.
+    #[default]
+    #[serde(other)]
+    Checking,
+}
+
+impl fmt::Display for HookState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// An entry of `GET /skep/floating-ips`: a floating IP, as the managers store it.

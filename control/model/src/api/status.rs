@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Health};
-use crate::{ClusterId, NodeId, Role, TaskId};
+use crate::{ClusterId, NodeId, Role, TaskId, TaskState};
 
 /// The response to `GET /skep/status`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -172,7 +172,9 @@ pub struct PeerSummary {
 pub struct TaskSummary {
     pub id: TaskId,
     pub name: String,
-    pub desired: String,
-    pub state: String,
+    #[serde(with = "crate::json::by_name")]
+    pub desired: TaskState,
+    #[serde(with = "crate::json::by_name")]
+    pub state: TaskState,
     pub error: String,
 }

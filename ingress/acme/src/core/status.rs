@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use skep_common::time_format::format_time;
-use skep_model::api::certificates::{CertificateList, CertificateRow, DnsChallengeRow};
+use skep_model::api::certificates::{CertificateList, CertificateRow, CertificateState, DnsChallengeRow};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 
@@ -69,7 +69,7 @@ fn build_list(
         let reason = |_| desired.blocker(dns, port_error).unwrap_or(QUEUED_MESSAGE.into());
         list.certificates.push(CertificateRow {
             names: desired.names.iter().cloned().collect(),
-            state: "missing".into(),
+            state: CertificateState::Missing,
             error: list.server.as_ref().map(reason).unwrap_or_default(),
             ..CertificateRow::default()
         });
@@ -137,7 +137,11 @@ fn certificate_row(stored: &StoredCertificate, now: i64) -> CertificateRow {
             CertificateRow {
                 names: certificate.names.iter().cloned().collect(),
                 expires: Some(format_time(certificate.not_after)),
-                state: if is_valid { "valid" } else { "expired" }.into(),
+                state: if is_valid {
+                    CertificateState::Valid
+                } else {
+                    CertificateState::Expired
+                },
                 error: if is_staging(from) {
                     "browsers do not trust it: it is for tests"
                 } else {
@@ -148,7 +152,7 @@ fn certificate_row(stored: &StoredCertificate, now: i64) -> CertificateRow {
             }
         }
         Err(error) => CertificateRow {
-            state: "unreadable".into(),
+            state: CertificateState::Unreadable,
             error: error.to_string(),
             ..row
         },
@@ -161,7 +165,11 @@ fn order_row(order: &Order) -> CertificateRow {
     CertificateRow {
         names: order.names.iter().cloned().collect(),
         title: title(&order.names),
-        state: if has_failed { "failed" } else { "ordered" }.into(),
+        state: if has_failed {
+            CertificateState::Failed
+        } else {
+            CertificateState::Ordered
+        },
         error: progress.error.clone(),
         next: has_failed.then(|| format_time(progress.next_at)),
         ..CertificateRow::default()
@@ -291,7 +299,9 @@ mod tests {
                 0,
             )
             .certificates;
-            rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
+            rows.into_iter()
+                .map(|row| row.state.to_string())
+                .collect::<Vec<_>>()
         };
         assert_eq!(shown_with(6), ["valid"]);
         assert_eq!(shown_with(4), ["ordered", "valid"]);

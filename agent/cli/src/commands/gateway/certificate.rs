@@ -138,7 +138,7 @@ fn format_certificates(list: &CertificateList) -> String {
 }
 
 fn state_text(row: &CertificateRow) -> String {
-    let mut text = row.state.clone();
+    let mut text = row.state.to_string();
     if !row.error.is_empty() {
         text.push_str(&format!(": {}", row.error));
     }
@@ -208,6 +208,8 @@ async fn import(file: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::api::certificates::CertificateState;
+
     use super::*;
 
     #[test]
@@ -235,7 +237,7 @@ mod tests {
         let row = CertificateRow {
             names: vec!["a.example.com".into()],
             title: "a.example.com".into(),
-            state: "failed".into(),
+            state: CertificateState::Failed,
             error: "DNS problem".into(),
             next: Some("soon".into()),
             ..CertificateRow::default()

@@ -7,8 +7,8 @@ use anyhow::{Context, bail};
 use skep_common::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::id::object_id;
-use skep_model::{RecoveryPoint, VolumeJobId, VolumeJobKind};
-use skep_volume::api::requests::{CancelJob, JobRow, ListJobs, Request, StartJob, VolumeLocation};
+use skep_model::{RecoveryPoint, StringEnum, VolumeJobId, VolumeJobKind};
+use skep_volume::api::requests::{CancelJob, JobPhase, JobRow, ListJobs, Request, StartJob, VolumeLocation};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::stats::format_bytes;
@@ -79,7 +79,7 @@ pub async fn run(
             break;
         }
         match rows.into_iter().find(conflicts) {
-            Some(row) if row.kind == "backup" && !detach => {
+            Some(row) if row.kind == VolumeJobKind::Backup && !detach => {
                 say_error!("waiting for a backup that is under way");
                 follow(&row.id).await?;
             }
@@ -98,8 +98,13 @@ pub async fn run(
         row = follow(&id) => row?,
         Ok(()) = tokio::signal::ctrl_c() => bail!("the job continues without this command. {hint}"),
     };
-    if row.phase != "done" {
-        bail!("the {} on {} failed: {}", row.kind, row.node, row.status.error);
+    if row.phase != JobPhase::Done {
+        bail!(
+            "the {} on {} failed: {}",
+            row.kind.as_str(),
+            row.node,
+            row.status.error
+        );
     }
     say!("{}: {}", subject(&row), row.status.text);
     Ok(())
@@ -147,9 +152,9 @@ fn subject(row: &JobRow) -> String {
 
 fn progress(row: &JobRow) -> String {
     let status = &row.status;
-    match (row.phase.as_str(), status.text.as_str(), status.done_bytes) {
+    match (row.phase, status.text.as_str(), status.done_bytes) {
         _ if !status.error.is_empty() => status.error.lines().next().unwrap_or_default().to_string(),
-        ("waiting", ..) => "waiting for an earlier job".to_string(),
+        (JobPhase::Waiting, ..) => "waiting for an earlier job".to_string(),
         (_, "", _) => format!("waiting for {}", row.node),
         (_, text, 0) => text.to_string(),
         (_, text, done) => format!("{text} ({})", format_bytes(done)),
@@ -166,10 +171,10 @@ pub fn format_jobs(rows: Vec<JobRow>) -> Option<String> {
         let details = progress(&row);
         output.add_row([
             relative_time(&format_time(row.created_at)),
-            row.kind,
+            row.kind.as_str().to_string(),
             row.node,
             row.volumes.join(", "),
-            row.phase,
+            row.phase.to_string(),
             details,
         ]);
     }
@@ -186,7 +191,7 @@ pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     // Cancel waiting jobs first. Otherwise one of them would start when the job before it is cancelled.
     for row in rows.iter().rev() {
         request(CancelJob(row.id.clone())).await?;
-        say!("cancelled: the {} of {}", row.kind, subject(row));
+        say!("cancelled: the {} of {}", row.kind.as_str(), subject(row));
     }
     Ok(!rows.is_empty())
 }

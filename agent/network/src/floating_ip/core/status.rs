@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use skep_failover::LeaseStatus;
-use skep_model::api::ingress::{FloatingIpStatus, ProviderInfo};
+use skep_model::api::ingress::{FloatingIpStatus, HookState, ProviderInfo};
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::floating_ip::core::placement::Placements;
@@ -52,14 +52,14 @@ fn provider(assignment: &FloatingIpAssignment, active_node: u32) -> Option<Provi
     }
     let status = assignment.provider.get(&active_node);
     let state = match status.map(|status| status.state()) {
-        None if assignment.owners.contains(&active_node) => "no-hook",
-        None | Some(ProviderState::Unknown) => "checking",
-        Some(ProviderState::Moving) => "moving",
-        Some(ProviderState::Assigned) => "assigned",
-        Some(ProviderState::Failed) => "failed",
+        None if assignment.owners.contains(&active_node) => HookState::NoHook,
+        None | Some(ProviderState::Unknown) => HookState::Checking,
+        Some(ProviderState::Moving) => HookState::Moving,
+        Some(ProviderState::Assigned) => HookState::Assigned,
+        Some(ProviderState::Failed) => HookState::Failed,
     };
     Some(ProviderInfo {
-        state: state.to_string(),
+        state,
         detail: status.map(|status| status.detail.clone()).unwrap_or_default(),
     })
 }
