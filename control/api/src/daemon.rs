@@ -277,8 +277,9 @@ pub trait NodeDaemon: Send + Sync + 'static {
     }
     /// Notifies the node that its host is shutting down.
     fn notify_host_shutdown(&self) {}
-    /// Handles `POST /skep/volume-backups`, which the volume backup commands send to a manager.
-    async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
+    /// Handles `POST /skep/volume-backups`, which the volume backup commands send to a manager. The request
+    /// and the response are encoded JSON. Their types are in `agent/volume/src/api/requests.rs`.
+    async fn backups(&self, _request: Bytes) -> Result<Vec<u8>, ApiError> {
         Err(page_not_found())
     }
 }

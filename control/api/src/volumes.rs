@@ -17,7 +17,8 @@ use crate::core::query::{Query, encode};
 use crate::daemon::ApiError;
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::response::{
-    ApiResult, bad_request, filters, not_implemented, ok, parse_json, read_bytes, read_skep_json,
+    ApiResult, bad_request, filters, full_body, not_implemented, ok, parse_json, read_bytes,
+    with_content_type,
 };
 use crate::{Api, label_checks};
 
@@ -48,10 +49,11 @@ async fn remove(api: &Api, call: ApiRequest, name: &str) -> ApiResult {
 }
 
 /// `POST /skep/volume-backups`. The agent handles it, because only the agent can read the repository.
-pub async fn backups(api: &Api, call: ApiRequest) -> ApiResult {
-    let request = read_skep_json(call.request.into_body()).await?;
+pub async fn backups(api: &Api, mut call: ApiRequest) -> ApiResult {
+    let request = read_bytes(call.request.body_mut()).await?;
     api.fresh_state().await?;
-    ok(&api.daemon.backups(request).await?)
+    let response = full_body(api.daemon.backups(request).await?);
+    Ok(with_content_type(StatusCode::OK, "application/json", response))
 }
 
 /// Creates a volume, but rejects cluster volumes. An older Engine would silently create a local volume

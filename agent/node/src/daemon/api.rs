@@ -327,12 +327,12 @@ impl NodeDaemon for Daemon {
         self.context.is_shutting_down.send_replace(true);
     }
 
-    async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
+    async fn backups(&self, request: Bytes) -> Result<Vec<u8>, ApiError> {
         let channels = self.member_channels()?;
         let manager = channels
             .manager()
             .ok_or_else(|| errors::error(503, status_endpoints::NO_MANAGER))?;
-        let response = volume_api::handle_request(&manager, &channels.node_id, request).await;
+        let response = volume_api::handle_request(&manager, &channels.node_id, &request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }

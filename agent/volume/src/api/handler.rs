@@ -2,7 +2,6 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::Value;
 use skep_manager::{ControlError, Manager};
 use skep_model::*;
 use skep_orchestrator::cron_schedule::Schedule;
@@ -26,14 +25,18 @@ use crate::backups::worker_client::run_worker;
 use crate::identity::choose_command as choices;
 use crate::replication::user_commands as replication;
 
-/// Handles one request, and returns its response.
+/// Handles one [`Body`] in JSON, and returns its response in JSON.
 ///
 /// # Errors
 /// Fails if the request is invalid or cannot be carried out. The error's text is meant for users.
-pub async fn handle_request(manager: &Manager, local_node_id: &NodeId, body: Value) -> anyhow::Result<Value> {
+pub async fn handle_request(
+    manager: &Manager,
+    local_node_id: &NodeId,
+    body: &[u8],
+) -> anyhow::Result<Vec<u8>> {
     // Discard the parser's error, because it could quote a secret.
     let body: Body =
-        serde_json::from_value(body).map_err(|_| anyhow!("the agent does not understand the request"))?;
+        serde_json::from_slice(body).map_err(|_| anyhow!("the agent does not understand the request"))?;
     let state = manager.state().borrow().clone();
     match body {
         Body::Repository => respond(
@@ -114,7 +117,7 @@ async fn handle_replication(
     manager: &Manager,
     state: &ClusterState,
     body: ReplicationBody,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Vec<u8>> {
     match body {
         ReplicationBody::List => respond(&ListReplications, replication::list(state)),
         ReplicationBody::SetInterval(request) => {
@@ -152,8 +155,8 @@ async fn handle_replication(
 }
 
 /// Encodes a response. The request only determines which type the response must have.
-fn respond<R: Request>(_request: &R, response: R::Response) -> anyhow::Result<Value> {
-    Ok(serde_json::to_value(response)?)
+fn respond<R: Request>(_request: &R, response: R::Response) -> anyhow::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&response)?)
 }
 
 /// Commits the change for a request whose response is empty.
@@ -161,7 +164,7 @@ async fn commit<R: Request<Response = ()>>(
     manager: &Manager,
     request: &R,
     change: Change,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Vec<u8>> {
     propose(manager, change).await?;
     respond(request, ())
 }
