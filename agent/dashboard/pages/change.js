@@ -19,7 +19,7 @@ const replace = (spec) => {
 };
 
 export function Change({ service }) {
-  const [wanted, setRequested] = useState(null);
+  const [requested, setRequested] = useState(null);
   const [image, setImage] = useState(null);
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -35,7 +35,7 @@ export function Change({ service }) {
     }
     setBusy(false);
   };
-  const count = wanted ?? service.wanted;
+  const count = requested ?? service.desired;
   const submit = (edit) => (event) => {
     event.preventDefault();
     act(edit);
@@ -48,7 +48,7 @@ export function Change({ service }) {
       <input type="number" min="0" aria-label="Number of tasks" value=${count}
         onInput=${(event) => setRequested(Math.max(0, event.target.valueAsNumber || 0))} />
       <button type="button" aria-label="One task more" onClick=${() => setRequested(count + 1)}>+</button>
-      <button class="main" disabled=${isBusy || count === service.wanted}>Scale</button>
+      <button class="main" disabled=${isBusy || count === service.desired}>Scale</button>
     </form>`
     }
     ${

@@ -21,7 +21,7 @@ function Name({ service }) {
   const update = service.update;
   const isMoving = update && /^(updating|rollback_started)$/.test(update.state);
   const isPaused = update && /paused$/.test(update.state);
-  const share = isMoving && update.all > 0 ? update.done / update.all : 0;
+  const share = isMoving && update.total > 0 ? update.done / update.total : 0;
   return html`<a class="name" href=${serviceLink(service.name)} title=${service.name}>
     <span class="word"><span class="stack">${stack}</span>${name}</span>
     ${isPaused && html`<em class="bad">update stopped</em>`}
@@ -34,7 +34,7 @@ function Name({ service }) {
 function Count({ service }) {
   if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "runs now" : "cron"}</span>`;
   if (service.mode.endsWith("job")) return html`<span class="count">job</span>`;
-  const isShort = service.running < service.wanted;
+  const isShort = service.running < service.desired;
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
-  return html`<span class="count ${appearance}">${service.running}<span>/${service.wanted}</span></span>`;
+  return html`<span class="count ${appearance}">${service.running}<span>/${service.desired}</span></span>`;
 }

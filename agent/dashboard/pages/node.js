@@ -36,7 +36,7 @@ function Load({ node, load }) {
     <div class="figure"><span>Network</span><p class="number">in <b>${rate(load.received)}</b><br />out <b>${rate(load.sent)}</b></p></div>
     <div class="figure disks"><span>Disks</span>
       ${Object.entries(load.disks || {}).map(([path, disk]) => {
-        return html`<${Meter} label=${path} share=${percent(disk.used, disk.all)} text=${`${bytes(disk.all - disk.used)} free`} />`;
+        return html`<${Meter} label=${path} share=${percent(disk.used, disk.total)} text=${`${bytes(disk.total - disk.used)} free`} />`;
       })}
     </div>
   </div>`;

@@ -75,8 +75,8 @@ export function Findings({ all }) {
   if (all.length === 0) return null;
   return html`<ul class="findings" aria-label="What is wrong">
     ${all.map(
-      (finding) => html`<li class=${finding.level} key=${finding.text}>
-        <span class="level">${finding.level === "error" ? "Error" : "Warning"}</span>
+      (finding) => html`<li class=${finding.severity} key=${finding.text}>
+        <span class="level">${finding.severity === "error" ? "Error" : "Warning"}</span>
         <span class="what"><${Linked} text=${finding.text} /></span>
         <${Remedy} text=${finding.remedy} />
       </li>`,

@@ -35,11 +35,11 @@ function Running({ service }) {
   const samples = live.history.get(service.id);
   const now = samples?.at(-1);
   const kinds = { cron: "runs by its schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
-  const isShort = service.running < service.wanted && !/job|cron/.test(service.mode);
+  const isShort = service.running < service.desired && !/job|cron/.test(service.mode);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
   return html`<div class="running">
     <p class="big ${appearance}"><b>${service.running}</b>
-      ${service.mode === "cron" ? " running now" : ` of ${service.wanted} run`}
+      ${service.mode === "cron" ? " running now" : ` of ${service.desired} run`}
       ${kinds[service.mode] && html`<small>${kinds[service.mode]}</small>`}</p>
     ${
       now &&
@@ -65,18 +65,18 @@ function Update({ service }) {
   const isStopped = update.state.endsWith("paused");
   const old = service.cells.find((cell) => isOld(cell.task, service))?.task.image;
   return html`<section class="update ${isStopped ? "stopped" : ""}" role="status">
-    <p><strong>${UPDATES[update.state]}</strong>: ${update.done} of ${update.all} tasks are new after <${Age} since=${update.started_at} />
+    <p><strong>${UPDATES[update.state]}</strong>: ${update.done} of ${update.total} tasks are new after <${Age} since=${update.started_at} />
       ${old && html`<br />${imageName(old)} → ${otherTag(service.image, old)}`}
       ${isStopped && update.message && html`<br />${update.message}`}</p>
-    <span class="steps">${Array.from({ length: Math.min(update.all, 60) }, (_, at) => html`<i class=${at < update.done ? "done" : ""}></i>`)}</span>
+    <span class="steps">${Array.from({ length: Math.min(update.total, 60) }, (_, at) => html`<i class=${at < update.done ? "done" : ""}></i>`)}</span>
   </section>`;
 }
 
 /** The manager's own explanation, when tasks are missing. */
 function Explanation({ service }) {
-  const isShort = service.running < service.wanted && service.mode !== "cron" && service.update?.state !== "updating";
+  const isShort = service.running < service.desired && service.mode !== "cron" && service.update?.state !== "updating";
   const load = async () => (isShort ? request(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
-  const { value, error } = useRequest(load, [isShort, service.running, service.wanted, service.updated_at]);
+  const { value, error } = useRequest(load, [isShort, service.running, service.desired, service.updated_at]);
   const explanations = (value || []).slice(1).filter((one) => one.text);
   if (error) return html`<p class="bad">${`Why tasks are missing could not be asked: ${error}`}</p>`;
   if (explanations.length === 0) return null;

@@ -94,7 +94,7 @@ async function connect() {
 
 /** Server-sent events. `EventSource` could not send the token. */
 async function read(body) {
-  const parts = { all, change, load, traffic };
+  const parts = { snapshot, change, load, traffic };
   const stream = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
@@ -116,7 +116,7 @@ function onVisibilityChange() {
 }
 
 /** Handles the first event of a stream. Later events are deltas. */
-function all(state) {
+function snapshot(state) {
   live.load = { nodes: {}, tasks: {} };
   live.edges = [];
   edges = {};

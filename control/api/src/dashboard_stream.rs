@@ -273,7 +273,7 @@ fn pending_events(seen: &DashboardState, current: &DashboardState, viewer: &View
     };
     let first = || {
         let text = full_event(&snapshot.current, self::now(), &viewer.node, viewer.can_change);
-        Some(event("all", &text))
+        Some(event("snapshot", &text))
     };
     let parts = [
         seen.snapshot

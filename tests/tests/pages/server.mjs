@@ -27,7 +27,7 @@ export class Manager {
   }
 
   greet(stream) {
-    send(stream, "all", this.state);
+    send(stream, "snapshot", this.state);
     // Three minutes of them, for the lines of figures.
     for (let turn = -70; turn <= 0; turn += 1) send(stream, "load", load(this.state, turn));
     send(stream, "traffic", { edges: edgesById(this.edges) });
@@ -103,7 +103,7 @@ export class Manager {
     const service = this.state.services[id];
     return {
       Name: service.name,
-      Mode: { Replicated: { Replicas: service.wanted } },
+      Mode: { Replicated: { Replicas: service.desired } },
       TaskTemplate: { ContainerSpec: { Image: service.image } },
     };
   }
@@ -117,7 +117,7 @@ export class Manager {
       spec,
     });
     if (spec.TaskTemplate.ContainerSpec.Image === "nowhere") return json(response, { message: "no such image: nowhere" }, 400);
-    this.change({ services: { [id]: { ...this.state.services[id], wanted: spec.Mode.Replicated.Replicas } } });
+    this.change({ services: { [id]: { ...this.state.services[id], desired: spec.Mode.Replicated.Replicas } } });
     return json(response, { Warnings: null });
   }
 

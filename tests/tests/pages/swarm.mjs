@@ -54,7 +54,7 @@ function service(name, wanted, count, at, settings = {}) {
     stack: name.includes("_") ? name.split("_")[0] : "",
     image: "example/app:1.4",
     mode: wanted === "global" ? "global" : "replicated",
-    wanted: count,
+    desired: count,
     running: count,
     created_at: AT - 40 * 24 * 60 * MINUTE,
     updated_at: AT - (at + 1) * 55 * MINUTE,
@@ -71,7 +71,7 @@ export const task = (service, name, node, image = "example/app:1.4") => ({
   name,
   node,
   state: "running",
-  wanted: "running",
+  desired_state: "running",
   since: AT - 190 * MINUTE,
   message: "",
   image,
@@ -102,7 +102,7 @@ export function load(state, turn = 0) {
           memory_total: node.memory,
           received: 4.1e6 * (at + 1),
           sent: 2.3e6 * (at + 1),
-          disks: { "/": { used: 61 * GIB, all: 118 * GIB }, "/var/lib/docker": { used: (at === 4 ? 388 : 90 + at) * GIB, all: 420 * GIB } },
+          disks: { "/": { used: 61 * GIB, total: 118 * GIB }, "/var/lib/docker": { used: (at === 4 ? 388 : 90 + at) * GIB, total: 420 * GIB } },
         },
       ]),
     ),
@@ -121,7 +121,7 @@ const web = { networks: ["front", "back"], hosts: ["shop.example.com"], image: "
 export function shop() {
   const names = ["ams-1", "ams-2", "fra-1", "fra-2", "par-1"];
   const state = swarm(names, [
-    ["shop_web", 13, { ...web, update: { state: "updating", message: "update in progress", started_at: AT - MINUTE, done: 7, all: 13 } }],
+    ["shop_web", 13, { ...web, update: { state: "updating", message: "update in progress", started_at: AT - MINUTE, done: 7, total: 13 } }],
     ["shop_api", 8, { image: "example/api:5.0.2" }],
     ["shop_cache", 3, { image: "redis:8.2" }],
     ["shop_db", 1, { image: "postgres:18.1" }],
@@ -146,7 +146,7 @@ export function shop() {
     "192.168.50.100": { active_node: "n2", owners: ["n2", "n0", "n1"] },
     "192.168.50.101": { active_node: "n1", owners: ["n1", "n2", "n0"] },
   };
-  state.swarm.findings = [{ level: "warning", text: "par-1: the disk of /var/lib/docker is 92 % full", remedy: "docker system prune" }];
+  state.swarm.findings = [{ severity: "warning", text: "par-1: the disk of /var/lib/docker is 92 % full", remedy: "docker system prune" }];
   return state;
 }
 
@@ -181,13 +181,13 @@ export function dies(state, id) {
   down.swarm = {
     ...state.swarm,
     health: "degraded",
-    findings: [{ level: "error", text: `${state.nodes[id].name} is down`, remedy: `skep doctor` }],
+    findings: [{ severity: "error", text: `${state.nodes[id].name} is down`, remedy: `skep doctor` }],
   };
   const moved = { tasks: {} };
   lost
     .filter(([, task]) => !task.name.endsWith(id))
     .forEach(([old, task], at) => {
-      moved.tasks[old] = { ...task, wanted: "shutdown" };
+      moved.tasks[old] = { ...task, desired_state: "shutdown" };
       moved.tasks[`${old}new`] = { ...task, node: others[at % others.length], since: state.at + 1000 };
     });
   return [down, moved];

@@ -72,7 +72,7 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
 fn scaled(fixture: &Fixture, service: &Value, seen: &std::path::Path) -> Result<()> {
     let has =
         |text: &str| -> Result<Option<()>> { Ok(fs::read_to_string(seen)?.contains(text).then_some(())) };
-    until("the entire swarm", DEFAULT_TIMEOUT, || has("event: all"))?;
+    until("the entire swarm", DEFAULT_TIMEOUT, || has("event: snapshot"))?;
     let link = fixture
         .node(2)
         .skep(&["ui", "link", "--allow-changes", "--for", "5m"])?;

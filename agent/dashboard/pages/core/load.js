@@ -8,7 +8,7 @@ export const percent = (part, all) => (all > 0 ? Math.min(100, Math.round((100 *
 /** Returns `cpu`, `memory` and `disk` (the fullest one), or nothing for an unreachable node. */
 export function usageOf(node, load) {
   if (!load || node?.state !== "ready") return {};
-  const disks = Object.values(load.disks || {}).map((disk) => percent(disk.used, disk.all));
+  const disks = Object.values(load.disks || {}).map((disk) => percent(disk.used, disk.total));
   return { cpu: percent(load.cpu, load.cpus), memory: percent(load.memory, load.memory_total), disk: Math.max(0, ...disks) };
 }
 

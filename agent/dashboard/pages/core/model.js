@@ -98,7 +98,7 @@ function group(tasks) {
     if (slot) slot.push(task);
     else slots.set(key, [task]);
   }
-  const rank = (task) => (UNWANTED.has(task.wanted) ? 0 : 1);
+  const rank = (task) => (UNWANTED.has(task.desired_state) ? 0 : 1);
   for (const slot of slots.values()) if (slot.length > 1) slot.sort((a, b) => rank(b) - rank(a) || b.since - a.since);
   return slots;
 }
@@ -138,7 +138,7 @@ function appearanceOf(task, state) {
   if (FAILED.has(task.state)) return "failed";
   if (task.state === "complete") return "done";
   if (ENDED.has(task.state)) return null;
-  if (UNWANTED.has(task.wanted)) return isDown ? null : "leaves";
+  if (UNWANTED.has(task.desired_state)) return isDown ? null : "leaves";
   if (isDown) return "lost";
   return task.state === "running" ? "runs" : "starts";
 }
@@ -155,8 +155,8 @@ const isLongRunning = (service) => service.mode === "replicated" || service.mode
 /** Summarizes the swarm in one sentence. */
 export function headline(state, model) {
   const steady = model.services.filter(isLongRunning);
-  const wanted = steady.reduce((sum, service) => sum + service.wanted, 0);
-  const missing = steady.reduce((sum, service) => sum + Math.max(0, service.wanted - service.running), 0);
+  const wanted = steady.reduce((sum, service) => sum + service.desired, 0);
+  const missing = steady.reduce((sum, service) => sum + Math.max(0, service.desired - service.running), 0);
   if (state.swarm.health === "down") return "The swarm cannot be changed now";
   if (model.services.length === 0) return "Nothing runs yet";
   const count = (number) => number.toLocaleString("en");
@@ -173,11 +173,11 @@ export function findings(state, edges) {
     .map((edge) => {
       const [from, to] = [edge.from || "the outside", edge.to || "the outside"];
       return {
-        level: "warning",
+        severity: "warning",
         text: `Packets from ${from} to ${to} are dropped: ${edge.reason || "no reason is known"}`,
         remedy: `skep flows --verdict dropped --service ${edge.to || edge.from}`,
       };
     });
-  const rank = (finding) => (finding.level === "error" ? 0 : 1);
+  const rank = (finding) => (finding.severity === "error" ? 0 : 1);
   return [...reported, ...drops].sort((a, b) => rank(a) - rank(b));
 }

@@ -60,7 +60,7 @@ fn node(old: &NodeUsageStats, new: &NodeUsageStats, seconds: f64) -> NodeLoad {
     let disks = host.disks.iter().map(|(dir, disk)| {
         let usage = DiskUsage {
             used: round_to_bits(disk.size.saturating_sub(disk.available), FINE_BITS),
-            all: disk.size,
+            total: disk.size,
         };
         (dir.clone(), usage)
     });

@@ -111,7 +111,7 @@ fn is_unchanged<T, K: RecordKey>(objects: Option<&Records<T, K>>, id: &K, object
 
 fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) -> dashboard_events::Swarm {
     let findings = status.findings.iter().map(|finding| dashboard_events::Finding {
-        level: finding.severity,
+        severity: finding.severity,
         text: finding.text.clone(),
         remedy: finding.remedy.clone(),
     });
@@ -175,7 +175,7 @@ fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> das
         stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         image: bare_image(&spec.task.container.image).to_string(),
         mode: mode(service),
-        wanted: status.desired_tasks,
+        desired: status.desired_tasks,
         running: status.running_tasks,
         created_at: to_millis(service.meta.created_at),
         updated_at: to_millis(service.meta.updated_at),
@@ -218,7 +218,7 @@ fn update_progress(
         message: status.message.clone(),
         started_at: status.started_at.map(to_millis),
         done: done.len(),
-        all: slots.len(),
+        total: slots.len(),
     }
 }
 
@@ -278,7 +278,7 @@ fn task(state: &ClusterState, task: &Task) -> dashboard_events::Task {
         service: task.service_id.clone(),
         node: task.node_id.clone(),
         state: task.status.state().as_str(),
-        wanted: task.desired_state().as_str(),
+        desired_state: task.desired_state().as_str(),
         since: to_millis(task.status.timestamp),
         message: task.status.err.clone(),
         image: bare_image(&task.spec.container.image).to_string(),

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::finding::Severity;
 use crate::{ClusterId, Labels, NetworkId, NodeId, ServiceId, UpdateState};
 
-/// The fixed fields of the event `all`, which starts a stream.
+/// The fixed fields of the event `snapshot`, which starts a stream.
 #[derive(Debug, Serialize)]
 pub struct SnapshotHeader {
     pub at: i64,
@@ -37,7 +37,7 @@ pub struct Swarm {
 
 #[derive(Debug, Serialize)]
 pub struct Finding {
-    pub level: Severity,
+    pub severity: Severity,
     pub text: String,
     pub remedy: String,
 }
@@ -66,7 +66,7 @@ pub struct Service {
     pub image: String,
     pub mode: &'static str,
     /// The desired number of tasks.
-    pub wanted: u64,
+    pub desired: u64,
     pub running: u64,
     pub created_at: i64,
     pub updated_at: i64,
@@ -86,7 +86,7 @@ pub struct UpdateProgress {
     /// The number of slots that run the current spec.
     pub done: usize,
     /// The number of desired slots.
-    pub all: usize,
+    pub total: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,8 +103,7 @@ pub struct Task {
     pub service: ServiceId,
     pub node: NodeId,
     pub state: &'static str,
-    /// The desired state.
-    pub wanted: &'static str,
+    pub desired_state: &'static str,
     pub since: i64,
     /// The task's error.
     pub message: String,
@@ -146,7 +145,7 @@ pub struct NodeLoad {
 #[derive(Debug, Serialize)]
 pub struct DiskUsage {
     pub used: u64,
-    pub all: u64,
+    pub total: u64,
 }
 
 /// A task in the event `load`.

@@ -73,7 +73,7 @@ fn delta_contains_only_changes() {
 
     let after = build_snapshot(&snapshot_input(&new), Some((&snapshot_input(&old), &before)));
     let delta = read(&delta_event(&before, &after, 0).unwrap());
-    assert_eq!(delta["services"]["web-id"]["wanted"], 2);
+    assert_eq!(delta["services"]["web-id"]["desired"], 2);
     assert!(delta["services"].as_object().unwrap().contains_key("db-id"));
     assert_eq!(delta["services"]["db-id"], Value::Null);
     assert_eq!(delta.as_object().unwrap().len(), 2, "{delta}");
