@@ -201,7 +201,7 @@ mod tests {
         optional: OptionalEnum<Size>,
     }
 
-    /// The same message with prost's own enum fields.
+    /// The reference for the encoding: a message that declares the same fields as prost's `i32` enums.
     #[derive(Message)]
     struct Untyped {
         #[prost(enumeration = "Size", tag = "1")]

@@ -54,7 +54,7 @@ fn characters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Reads a decimal number. Returns 0 if there is none.
+/// Consumes the digits of a width or a precision. Returns 0 if there are none, or if they overflow.
 fn number<'a>(characters: &mut Peekable<impl Iterator<Item = &'a [u8]>>) -> usize {
     let digits = std::iter::from_fn(|| characters.next_if(|c| c[0].is_ascii_digit()));
     let digits: String = digits.map(|c| char::from(c[0])).collect();

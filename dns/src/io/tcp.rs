@@ -20,8 +20,8 @@ use crate::core::message::Transport;
 use crate::query_handler::{Origin, QueryHandler, Resolution};
 
 pub const MAX_CONNECTIONS: u16 = 2048;
-/// One container may use all connections. When none is left, the container with the most loses the one that
-/// was idle longest.
+/// The limits for TCP clients. There is no limit per container. At [`MAX_CONNECTIONS`], a new connection evicts
+/// the longest idle connection of the container that has the most.
 pub const CONNECTION_LIMITS: Limits = Limits {
     max_total: MAX_CONNECTIONS as usize,
     max_per_client: usize::MAX,

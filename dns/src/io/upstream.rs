@@ -2,7 +2,7 @@
 //!
 //! A query goes upstream unchanged, over the transport on which it arrived, and the response comes back
 //! unchanged. The client therefore negotiates sizes, DNSSEC and cookies with the upstream server itself.
-//! Nothing is cached, so one container's queries cannot affect the answers that another container gets.
+//! Responses are not cached, so one container's queries cannot affect the answers that another one gets.
 //!
 //! Each query has its own connected socket, so the kernel drops responses from other senders. A random port
 //! and a random id make a response hard to forge (RFC 5452).

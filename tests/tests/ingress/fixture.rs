@@ -32,7 +32,7 @@ pub struct Fixture {
     pub watcher: ArpWatcher,
 }
 
-/// One entry of `skep floating-ip ls --format json`.
+/// The state of a floating IP, as `skep floating-ip ls --format json` reports it on one node.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Entry {
     pub address: String,

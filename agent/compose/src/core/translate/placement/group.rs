@@ -76,7 +76,7 @@ impl Group<'_> {
         BTreeSet::from_iter(constraints).into_iter().cloned().collect()
     }
 
-    /// What all tasks reserve together: CPU in billionths of a core, and memory in bytes.
+    /// The sum of the reservations of the group's tasks: CPU in billionths of a core, and memory in bytes.
     pub fn reservations(&self) -> [u64; 2] {
         let mut totals = [0u64; 2];
         for member in self.members() {
