@@ -61,15 +61,15 @@ drop_reasons! {
     SynFlood = 35, "first SYN of a connection during a SYN flood (the client's retransmission is admitted)";
     /// The client is not in the port's allow list. A packet of an open TCP connection gets a reset. All other
     /// packets are dropped silently.
-    NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow)";
+    NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow ls)";
     RouteTableFull = 37, "table of flow routes full (connections that are older than a scaling may end)";
     /// Too many packets needed a search for their flow's node. The client retransmits the packet.
     FlowSearchLimit = 38, "too many packets of unknown flows just after a service changed";
     /// The client is in the deny list. Its packets are treated as for `NotAllowed`.
-    Banned = 39, "client that is banned from published ports (skep ingress deny)";
+    Banned = 39, "client that is banned from published ports (skep ingress deny ls)";
     NoTunnel = 40, "encrypted network, and this node has no key for the other node";
     EncryptionMismatch = 41, "overlay packet of an encrypted network outside the tunnel, or of an unencrypted network inside it";
-    Isolated = 44, "to another stack on an isolated network (skep net isolate)";
+    Isolated = 44, "to another stack on an isolated network (skep net isolate status)";
     IngressRule = 45, "sender that the receiver's label skep.network.from does not name";
     EgressRule = 46, "destination that the sender's label skep.network.egress does not name";
     /// Nodes are exempt from allow lists, but containers that are subject to network policy are not.

@@ -32,7 +32,7 @@ pub struct Key(hmac::Key);
 impl Key {
     /// Derives the key from `pem`, a secret that only the managers share.
     pub fn new(pem: &str) -> Key {
-        let secret = digest::digest(&digest::SHA256, format!("skep ui: links\n{pem}").as_bytes());
+        let secret = digest::digest(&digest::SHA256, format!("skep dashboard links\n{pem}").as_bytes());
         Key(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()))
     }
 

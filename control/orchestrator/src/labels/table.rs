@@ -176,7 +176,7 @@ pub const LABELS: &[Label] = &[
     label("skep.dns.address", &[Node], Addresses, &[], "the data path address",
         "Where [clients outside the swarm](../guides/dns.md) reach the node"),
     label("skep.dns.zones", &[Swarm], Text, &[], "none",
-        "The DNS zones. Set by `skep dns zone`"),
+        "The DNS zones. Set by `skep dns zone add`"),
     label("skep.metrics.listen", &[Swarm], Text, &[], "off",
         "Where nodes serve metrics. Set by `skep metrics on`"),
     label("skep.metrics.allow", &[Swarm], Networks, &["all"], "private networks",

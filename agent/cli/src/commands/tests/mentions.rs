@@ -1,6 +1,7 @@
 //! Checks the `skep` commands that texts mention: in advice, comments, the manual's prose, the dashboard, the
 //! package and the examples. A mention may have placeholders and may lack arguments, so only its subcommands
-//! and options are checked.
+//! and options are checked. A noun needs its verb, except in comments and headings, which describe a group of
+//! commands.
 
 use std::fs;
 
@@ -26,8 +27,19 @@ const EXTENSIONS: [&str; 9] = ["rs", "md", "js", "mjs", "yml", "json", "toml", "
 /// The characters that end a command in a text.
 const TERMINATORS: &str = "`'\"\n;|&()#\\";
 
-/// Checks the words after `skep`. Unless the command `is_quoted`, prose may follow it.
-fn check(skep: &Command, text: &str, is_quoted: bool) -> Result<(), String> {
+/// The noun that is also the name of its feature.
+const MIGRATE: &str = "migrate";
+
+struct Mention<'a> {
+    /// The text after `skep`.
+    text: &'a str,
+    /// Whether the command is in quotes or backticks. Otherwise prose may follow it.
+    is_quoted: bool,
+    needs_verb: bool,
+}
+
+fn check(skep: &Command, mention: &Mention) -> Result<(), String> {
+    let (text, is_quoted) = (mention.text, mention.is_quoted);
     let mut command = skep;
     let mut is_value = false;
     for token in text.split_whitespace() {
@@ -63,11 +75,14 @@ fn check(skep: &Command, text: &str, is_quoted: bool) -> Result<(), String> {
             break;
         }
     }
-    Ok(())
+    let is_noun = command.has_subcommands() && ![skep.get_name(), MIGRATE].contains(&command.get_name());
+    match is_noun && mention.needs_verb {
+        true => Err("no verb".to_string()),
+        false => Ok(()),
+    }
 }
 
-/// Returns the text after each `skep`, and whether it is in quotes or backticks.
-fn mentions(text: &str) -> impl Iterator<Item = (&str, bool)> {
+fn mentions(text: &str) -> impl Iterator<Item = Mention<'_>> {
     text.match_indices("skep ").filter_map(move |(at, name)| {
         let before = text[..at].chars().next_back().unwrap_or(' ');
         let rest = text[at + name.len()..]
@@ -76,12 +91,20 @@ fn mentions(text: &str) -> impl Iterator<Item = (&str, bool)> {
         let is_quoted = "`'".contains(before);
         // In prose, an option after `skep` belongs to another program, as in `journalctl -u skep -f`.
         let is_command = is_quoted || (" \t\n\"(".contains(before) && !rest.starts_with('-'));
-        is_command.then_some((rest, is_quoted))
+        let line = text[..at].rsplit('\n').next().unwrap_or_default().trim_start();
+        let is_description = line.starts_with("//") || line.starts_with('#');
+        // A string that ends with a space is only the start of a command.
+        let is_prefix = rest.ends_with(' ') && text[at + name.len() + rest.len()..].starts_with('"');
+        is_command.then_some(Mention {
+            text: rest,
+            is_quoted,
+            needs_verb: !is_description && !is_prefix,
+        })
     })
 }
 
 fn errors(skep: &Command, text: &str) -> Vec<String> {
-    let error = |(words, is_quoted)| Some(format!("skep {words}: {}", check(skep, words, is_quoted).err()?));
+    let error = |mention: Mention| Some(format!("skep {}: {}", mention.text, check(skep, &mention).err()?));
     mentions(text).filter_map(error).collect()
 }
 
@@ -127,10 +150,11 @@ fn finds_unknown_subcommands_and_options() {
         "run: skep volume list-all",
         "`skep status --json`",
         "skep ingress deny 192.0.2.1",
+        "run 'skep swarm token'",
+        "to turn it on: skep ingress ipv6",
     ] {
         assert_eq!(errors(&skep, wrong).len(), 1, "{wrong}");
     }
-    let right =
-        "skep adds `skep volume`. Run skep volume move {name} --to {node}, or 'skep -H HOST status -a'";
+    let right = "# `skep volume`\nskep adds commands. Run skep volume move {name} --to {node}, or 'skep -H HOST status -a'";
     assert_eq!(errors(&skep, right), Vec::<String>::new());
 }
