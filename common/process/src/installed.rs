@@ -8,16 +8,21 @@
 //! The agent then runs without that program, and tries to open it again at each use.
 
 use std::fs::File;
-use std::io;
-use std::os::fd::AsRawFd;
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use skep_common::chain;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// How long a program may take to print its version. The limit is generous, because a host that boots is busy.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_VERSION_BYTES: u64 = 256;
 
 static OPENED: [OnceLock<OpenProgram>; Program::ALL.len()] = [const { OnceLock::new() }; Program::ALL.len()];
 
@@ -62,7 +67,8 @@ impl Program {
     /// then, it blocks while the program prints its version.
     ///
     /// # Errors
-    /// The program is missing, cannot be started, or has another version than this process.
+    /// The program is missing, cannot be started, prints no version in time, or has another version than this
+    /// process.
     pub fn open(self) -> Result<&'static OpenProgram, ProgramError> {
         let slot = &OPENED[self as usize];
         if let Some(opened) = slot.get() {
@@ -110,19 +116,17 @@ impl OpenProgram {
             Err(source) => return Err(ProgramError::Start { path, source }),
         };
         // Ask the open file, because its path may already name another one.
-        let output = opened.command().arg("--version").output();
+        let mut command = opened.command();
+        command.arg("--version");
         let path = opened.path.clone();
-        let printed = match output {
-            Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
-            Err(source) => return Err(ProgramError::Start { path, source }),
-        };
-        match printed.lines().next().unwrap_or_default() {
-            found if found == expected => Ok(opened),
-            found => Err(ProgramError::Version {
+        match first_line(command, VERSION_TIMEOUT) {
+            Ok(found) if found == expected => Ok(opened),
+            Ok(found) => Err(ProgramError::Version {
                 path,
-                found: found.to_string(),
+                found,
                 expected: expected.to_string(),
             }),
+            Err(source) => Err(ProgramError::Start { path, source }),
         }
     }
 
@@ -142,6 +146,30 @@ impl OpenProgram {
         let mut command = Command::new(self.link());
         command.arg0(self.path.file_name().unwrap_or_default());
         command
+    }
+}
+
+/// Returns the first line that the command prints, and kills the command. Fails if the command stays silent for
+/// `timeout`.
+fn first_line(mut command: Command, timeout: Duration) -> io::Result<String> {
+    // Unlike a pipe, a socket has a timeout for reads.
+    let (reader, writer) = UnixStream::pair()?;
+    reader.set_read_timeout(Some(timeout))?;
+    command.stdin(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.stdout(OwnedFd::from(writer)).spawn()?;
+    // The command holds a copy of `writer`, which would hide the end of the output.
+    drop(command);
+    let mut line = Vec::new();
+    let read = BufReader::new(reader.take(MAX_VERSION_BYTES)).read_until(b'\n', &mut line);
+    child.kill()?;
+    child.wait()?;
+    match read {
+        Ok(_) => Ok(String::from_utf8_lossy(&line).trim_end().to_string()),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            let text = format!("it printed no version within {timeout:?}");
+            Err(io::Error::new(io::ErrorKind::TimedOut, text))
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -189,6 +217,14 @@ mod tests {
         assert!(opened.command().status().unwrap().success());
         std::fs::remove_file(&path).unwrap();
         assert!(opened.command().status().unwrap().success());
+    }
+
+    #[test]
+    fn a_program_that_hangs_is_killed() {
+        let mut command = Command::new("sleep");
+        command.arg("infinity");
+        let error = first_line(command, Duration::from_millis(10)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
