@@ -160,6 +160,10 @@ fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
     // The guest does not see all directories of this machine.
     let copy = machine.dir.join("skep");
     fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
+    for name in build_agent::COMPANIONS {
+        let path = build_agent::companion(&program.path, name)?;
+        fs::copy(&path, machine.dir.join(name)).with_context(|| format!("copy {}", path.display()))?;
+    }
     let command = format!("sh xtask/src/vm/swarm.sh {}", quote(&copy.to_string_lossy()));
     let what = format!("a swarm on Linux {}", machine.kernel.release);
     step::timed(&what, || machine::run(machine, SWARM_MEMORY, &[command]))
