@@ -22,6 +22,12 @@ pub async fn fetch_tasks() -> anyhow::Result<Vec<Task>> {
     skep_client::get(TASKS_PATH).await
 }
 
+/// All tasks of the gateway, including those that have ended or wait for their restart.
+pub async fn fetch_all_tasks() -> anyhow::Result<Vec<Task>> {
+    let filters = json!({"service": [NAME]});
+    skep_client::get(&format!("/tasks?filters={}", escape(&filters.to_string()))).await
+}
+
 /// Sets [`Task::is_up_to_date`] on the gateway's tasks.
 pub async fn mark_up_to_date(tasks: &mut [Task]) -> anyhow::Result<()> {
     let filters = json!({"service": [NAME], "desired-state": ["running"], "_up-to-date": ["true"]});
