@@ -97,6 +97,11 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Records a field whose value is ignored. Unlike an unreadable field, it does not make the object unusable.
+    pub fn mark_unknown(&mut self, tag: u64) {
+        self.issues.push(FieldIssue::Unknown(format!("field {tag}")));
+    }
+
     pub fn mark_unreadable(&mut self, tag: u64) {
         self.issues.push(FieldIssue::Unreadable(format!("field {tag}")));
     }

@@ -40,9 +40,13 @@ pub fn service(service: &mut Message) -> OldService {
     }
 }
 
-/// Reads `UpdateStatus.UpdateState`. Skep uses the same numbers as swarmkit.
+/// Reads `UpdateStatus.UpdateState`. Skep uses the same numbers as swarmkit. The plan reports an unknown state,
+/// and the service migrates as if no update had begun.
 fn update_state(status: &mut Message) -> UpdateState {
-    UpdateState::try_from(status.uint32(1).cast_signed()).unwrap_or_default()
+    UpdateState::try_from(status.uint32(1).cast_signed()).unwrap_or_else(|_| {
+        status.mark_unknown(1);
+        UpdateState::NotStarted
+    })
 }
 
 fn spec(spec: &mut Message) -> ServiceSpec {
@@ -176,5 +180,19 @@ fn port(port: &mut Message) -> PortConfig {
         target_port: port.uint32(3),
         published_port: port.uint32(4),
         publish_mode: port.enumeration(5, &[PublishMode::Ingress, PublishMode::Host]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::protobuf::FieldIssue;
+
+    #[test]
+    fn an_unknown_update_state_is_reported() {
+        let read = |number: u8| protobuf::read(&[1 << 3, number], update_state);
+        assert_eq!(read(2), (UpdateState::Paused, Vec::new()));
+        let issue = FieldIssue::Unknown("field 1".to_string());
+        assert_eq!(read(7), (UpdateState::NotStarted, vec![issue]));
     }
 }
