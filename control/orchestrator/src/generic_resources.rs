@@ -37,6 +37,15 @@ impl ResourcePool {
         ResourcePool(pool)
     }
 
+    /// The free amount of one kind, or the number of its free named resources.
+    pub fn free(&self, kind: &str) -> i64 {
+        match self.0.get(kind) {
+            Some(Available::Amount(left)) => *left,
+            Some(Available::Names(names)) => i64::try_from(names.len()).unwrap_or(i64::MAX),
+            None => 0,
+        }
+    }
+
     /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind,
     /// or for a named resource.
     pub fn has_enough(&self, requests: &[GenericResource]) -> bool {

@@ -25,6 +25,8 @@ pub const GROUP_LABEL: &str = "skep.volume.group";
 pub const GROUP_CPU_LABEL: &str = "skep.volume.group.millicpus";
 /// The memory that all tasks of the service's group reserve together, in MiB.
 pub const GROUP_MEMORY_LABEL: &str = "skep.volume.group.memory-mib";
+/// The generic resources that all tasks of the service's group reserve together, such as `gpu=2,ssd=1`.
+pub const GROUP_GENERIC_LABEL: &str = "skep.volume.group.generic-resources";
 /// The units of [`GROUP_CPU_LABEL`] and [`GROUP_MEMORY_LABEL`], in billionths of a core and in bytes.
 pub const GROUP_RESERVATION_UNITS: [(&str, u32); 2] =
     [(GROUP_CPU_LABEL, 1_000_000), (GROUP_MEMORY_LABEL, 1 << 20)];
@@ -37,6 +39,16 @@ pub fn group_reservations(spec: &ServiceSpec) -> [i64; 2] {
         let number: Option<u32> = value.and_then(|text| text.parse().ok());
         i64::from(number.unwrap_or(0)) * i64::from(unit)
     })
+}
+
+/// Returns the kinds and amounts in the label [`GROUP_GENERIC_LABEL`]. Skips entries that are not `KIND=NUMBER`.
+pub fn group_generic_resources(spec: &ServiceSpec) -> Vec<(&str, u32)> {
+    let value = group(spec).and(spec.labels.get(GROUP_GENERIC_LABEL));
+    let entries = value.into_iter().flat_map(|value| value.split(','));
+    let entries = entries.filter_map(|entry| entry.split_once('='));
+    entries
+        .filter_map(|(kind, amount)| Some((kind, amount.parse().ok()?)))
+        .collect()
 }
 
 /// Returns the value of the label [`GROUP_LABEL`], unless it is empty or [`AFFINITY_LABEL`] is `false`.

@@ -93,6 +93,8 @@ pub const LABELS: &[Label] = &[
         "The CPUs that the whole group reserves, in thousandths. Its first task prefers a node that has them"),
     label("skep.volume.group.memory-mib", &[Service], Number(0, 1_000_000_000), &[], "none; `skep stack deploy` sets it",
         "The memory that the whole group reserves, in MiB. Its first task prefers a node that has it"),
+    label("skep.volume.group.generic-resources", &[Service], Text, &[], "none; `skep stack deploy` sets it",
+        "The generic resources that the whole group reserves, such as `gpu=2,ssd=1`. Its first task prefers a node that has them"),
     label("skep.volume.ignore-constraints", &[Service], Bool, &[], "`false`",
         "A constraint that names one node [does not prevent a move](../guides/move-volumes.md#constraints)"),
     label("skep.volume.backup", &[Service], Schedule, &["on", "off"], "the repository's schedule",

@@ -105,6 +105,8 @@ pub struct TaskFilters<'a> {
     pub packed: bool,
     /// See [`placement_labels::group_reservations`].
     group_reservations: [i64; 2],
+    /// See [`placement_labels::group_generic_resources`].
+    group_generic: Vec<(&'a str, u32)>,
     /// One of the tasks that are scheduled together. The filters give the same result for all of them.
     task: &'a Task,
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
@@ -140,6 +142,8 @@ impl<'a> TaskFilters<'a> {
             generic: reserved_generic(&task.spec),
             packed: service.is_some_and(|s| placement_labels::is_packed(&s.spec)),
             group_reservations: service.map_or([0; 2], |s| placement_labels::group_reservations(&s.spec)),
+            group_generic: service
+                .map_or_else(Vec::new, |s| placement_labels::group_generic_resources(&s.spec)),
             task,
             constraints,
             state,
@@ -205,16 +209,18 @@ impl<'a> TaskFilters<'a> {
         self.task.update != 0 && image.is_some_and(|image| !image.nodes.contains(&node.id))
     }
 
-    /// Measures what the node lacks to run the task's whole group. Returns the missing fraction of the
-    /// group's CPUs plus that of its memory, in millionths. This is no filter, because a group's jobs may end
-    /// before its other tasks start.
+    /// Measures what the node lacks to run the task's whole group. Returns the sum of the missing fractions of
+    /// the group's CPUs, memory and generic resources, in millionths. This is no filter, because a group's jobs
+    /// may end before its other tasks start.
     pub fn group_shortfall(&self, info: &NodeInfo) -> u64 {
         let missing = |needed: i64, free: i64| {
             let share = i128::from(needed - free.clamp(0, needed)) * 1_000_000 / i128::from(needed.max(1));
             u64::try_from(share).unwrap_or(0)
         };
         let [nano_cpus, memory] = self.group_reservations;
-        missing(nano_cpus, info.nano_cpus) + missing(memory, info.memory)
+        let generic = self.group_generic.iter();
+        let generic = generic.map(|(kind, amount)| missing(i64::from(*amount), info.generic.free(kind)));
+        missing(nano_cpus, info.nano_cpus) + missing(memory, info.memory) + generic.sum::<u64>()
     }
 
     pub fn has_preferences(&self) -> bool {

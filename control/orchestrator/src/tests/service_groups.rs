@@ -98,3 +98,13 @@ fn the_first_task_leaves_room_for_later_members() {
         assert_eq!(running(&script), (2, "n2".to_string()));
     }
 }
+
+#[test]
+fn the_first_task_selects_a_node_with_the_generic_resources_of_later_members() {
+    let group = "@ --label skep.volume.group.generic-resources=gpu=2";
+    let script = format!(
+        "node generic n1 gpu=1;node generic n3 gpu=2;service create db --volume a {group};settle;\
+        service create web --read a --generic gpu=2 {group}"
+    );
+    assert_eq!(running(&script), (2, "n3".to_string()));
+}

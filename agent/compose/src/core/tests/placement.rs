@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 use skep_model::api::stack::{RecordedVolume, UnrecordedVolume};
 use skep_model::{Platform, ServiceSpec};
-use skep_orchestrator::placement_labels::{GROUP_LABEL, IGNORE_CONSTRAINTS_LABEL, group_reservations};
+use skep_orchestrator::placement_labels::{
+    GROUP_LABEL, IGNORE_CONSTRAINTS_LABEL, group_generic_resources, group_reservations,
+};
 
 use super::{constraints, deployed, run, swarm};
 use crate::core::desired_stack::{PROJECT_LABEL, Stack};
@@ -316,7 +318,9 @@ fn a_group_runs_on_the_platforms_of_all_its_images() {
 
 #[test]
 fn each_member_knows_the_reservations_of_its_group() {
-    let deploy = json!({"replicas": 2, "resources": {"reservations": {"cpus": 0.5, "memory": "3145728"}}});
+    let generic = json!([{"discrete_resource_spec": {"kind": "gpu", "value": 3}}]);
+    let reservations = json!({"cpus": 0.5, "memory": "3145728", "generic_resources": generic});
+    let deploy = json!({"replicas": 2, "resources": {"reservations": reservations}});
     let services = json!({
         "db": with("mem_reservation", json!("1048576"), mounting(&["a"])),
         "lone": with("mem_reservation", json!("1048576"), mounting(&["b"])),
@@ -326,4 +330,5 @@ fn each_member_knows_the_reservations_of_its_group() {
     let found = Vec::from_iter(services.iter().map(|service| group_reservations(&service.spec)));
     let total = [1_000_000_000, 7 << 20];
     assert_eq!(found, [total, [0, 0], total]);
+    assert_eq!(group_generic_resources(&services[0].spec), [("gpu", 6)]);
 }

@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 
 use skep_model::PublishMode;
 use skep_orchestrator::labels;
-use skep_orchestrator::placement_labels::{GROUP_LABEL, GROUP_RESERVATION_UNITS, IGNORE_CONSTRAINTS_LABEL};
+use skep_orchestrator::placement_labels::{
+    GROUP_GENERIC_LABEL, GROUP_LABEL, GROUP_RESERVATION_UNITS, IGNORE_CONSTRAINTS_LABEL,
+};
 
 use super::context::pin_to;
 use super::needs::names_one_node;
@@ -214,11 +216,20 @@ fn apply(group: &mut Group, choice: &Choice, swarm: &Swarm) {
 /// Tells the scheduler what the whole group reserves, so that its first task selects a node with room for
 /// all.
 fn label_reservations(group: &mut Group) {
-    for (total, (label, unit)) in group.reservations().into_iter().zip(GROUP_RESERVATION_UNITS) {
-        let value = total.div_ceil(unit.into());
-        for member in group.members.iter_mut().filter(|_| value != 0) {
+    let totals = group.reservations().into_iter().zip(GROUP_RESERVATION_UNITS);
+    let mut values: Vec<(&str, String)> = totals
+        .filter(|(total, _)| *total != 0)
+        .map(|(total, (label, unit))| (label, total.div_ceil(unit.into()).to_string()))
+        .collect();
+    let generic = group.generic_resources().into_iter();
+    let generic = Vec::from_iter(generic.map(|(kind, total)| format!("{kind}={total}")));
+    if !generic.is_empty() {
+        values.push((GROUP_GENERIC_LABEL, generic.join(",")));
+    }
+    for member in &mut group.members {
+        for (label, value) in &values {
             let labels = &mut member.spec.labels;
-            labels.entry(label.to_string()).or_insert(value.to_string());
+            labels.entry((*label).to_string()).or_insert(value.clone());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the groups of services that share a volume or a path of their host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_orchestrator::labels;
 use skep_orchestrator::placement_labels::IGNORE_CONSTRAINTS_LABEL;
@@ -85,6 +85,21 @@ impl Group<'_> {
             let amounts = reserved.map_or([0; 2], |reserved| [reserved.nano_cpus, reserved.memory]);
             for (total, amount) in totals.iter_mut().zip(amounts) {
                 let amount = u64::try_from(amount).unwrap_or(0);
+                *total = total.saturating_add(amount.saturating_mul(member.needs.slots));
+            }
+        }
+        totals
+    }
+
+    /// The sum of the generic resources that the group's tasks reserve, by kind.
+    pub fn generic_resources(&self) -> BTreeMap<&str, u64> {
+        let mut totals = BTreeMap::new();
+        for member in self.members() {
+            let resources = member.spec.task.resources.as_ref();
+            let reserved = resources.and_then(|all| all.reservations.as_ref());
+            for resource in reserved.into_iter().flat_map(|reserved| &reserved.generic) {
+                let amount = u64::try_from(resource.amount).unwrap_or(0);
+                let total: &mut u64 = totals.entry(resource.kind.as_str()).or_default();
                 *total = total.saturating_add(amount.saturating_mul(member.needs.slots));
             }
         }
