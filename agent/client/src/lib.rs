@@ -50,6 +50,16 @@ pub async fn get_bytes(path: &str) -> anyhow::Result<Bytes> {
     call(build_request(Method::GET, path, Bytes::new())?, REQUEST_TIMEOUT).await
 }
 
+/// Sends a HEAD request. Returns `false` for the status 404.
+pub async fn exists(path: &str) -> anyhow::Result<bool> {
+    let endpoint = log_in().await?;
+    let response = send(&endpoint, build_request(Method::HEAD, path, Bytes::new())?).await?;
+    match response.status() {
+        StatusCode::NOT_FOUND => Ok(false),
+        _ => read_response(&endpoint, path, response).await.map(|_| true),
+    }
+}
+
 pub async fn post<T: DeserializeOwned>(path: &str, body: &impl Serialize) -> anyhow::Result<T> {
     let body = serde_json::to_vec(body)?;
     decode(&call(build_request(Method::POST, path, body.into())?, REQUEST_TIMEOUT).await?)

@@ -6,6 +6,7 @@ pub mod desired_stack;
 pub mod diff;
 pub mod export;
 pub mod image;
+pub mod image_files;
 pub mod kept_volumes;
 mod names;
 pub mod needs;

@@ -67,6 +67,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         compose.build()?;
     }
     let (mut steps, orders) = plan(options, std::mem::take(&mut stack.services), &swarm, reasons).await?;
+    image_volumes::warn_about_late_mounts(&steps, &swarm).await;
     changes.extend(steps.iter().filter_map(Step::describe));
     changes.extend(
         removed

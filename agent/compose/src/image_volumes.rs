@@ -1,11 +1,13 @@
 //! Finds the volumes that a service's image declares, so that `core/kept_volumes.rs` can keep them. Only an
-//! Engine that has the image knows them, so a missing image is pulled on the manager.
+//! Engine that has the image knows them, so a missing image is pulled on the manager. Also warns about new
+//! volumes that may not get an image's files.
 
 use skep_host::say_error;
 use skep_model::{Platform, ServiceMode, ServiceSpec};
 
+use crate::core::plan::Step;
 use crate::core::swarm_state::Swarm;
-use crate::core::{kept_volumes, platforms};
+use crate::core::{image_files, kept_volumes, platforms};
 use crate::io::images;
 
 /// Adds a mount for each volume of the service's image. A dry run pulls nothing.
@@ -39,6 +41,21 @@ pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool) {
         kept.map(|mount| mount.target.clone()).collect()
     });
     kept_volumes::add(spec, paths.iter().map(String::as_str));
+}
+
+/// Warns about each [late mount](image_files::LateMount), unless its image has nothing at the mount's target.
+pub async fn warn_about_late_mounts(steps: &[Step], swarm: &Swarm) {
+    let services = Vec::from_iter(steps.iter().map(|step| &step.service));
+    for mount in image_files::late_mounts(&services, swarm) {
+        match images::has_path(mount.image, mount.target).await {
+            Ok(false) => {}
+            Ok(true) => say_error!("warning: {}", mount.warning()),
+            Err(error) => say_error!(
+                "warning: {}. The image may have no such path, but it cannot be checked: {error:#}",
+                mount.warning()
+            ),
+        }
+    }
 }
 
 /// Pulls the service's image, and returns its volumes.

@@ -32,6 +32,10 @@ pub const TESTS: &[Test<Fixture>] = &[
         placement::pulls_an_image_for_its_volumes,
     ),
     slow(
+        "compose_warns_about_files_that_a_volume_may_not_get",
+        placement::warns_about_files_that_a_volume_may_not_get,
+    ),
+    slow(
         "compose_reports_all_errors_and_changes_nothing",
         reports_all_errors_and_changes_nothing,
     ),

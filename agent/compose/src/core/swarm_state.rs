@@ -72,6 +72,14 @@ impl Swarm {
         mounts.any(|mount| mount.source == volume)
     }
 
+    /// Whether a service mounts the volume, or a node is known to have it.
+    pub fn knows_volume(&self, name: &str) -> bool {
+        self.is_mounted(name)
+            || self.records.iter().any(|record| record.name == name)
+            || self.found_volumes.contains(name)
+            || self.volumes.volumes.iter().any(|volume| volume.name == name)
+    }
+
     pub fn secret_or_config(&self, kind: SecretOrConfigKind, name: &str) -> Option<&SecretOrConfig> {
         let objects = match kind {
             SecretOrConfigKind::Secret => &self.secrets,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use skep_client::{escape, get, with_registry_auth_bytes};
+use serde_json::json;
+use skep_client::{delete, escape, exists, get, post, with_registry_auth_bytes};
 use skep_model::{HealthConfig, Platform};
 
 #[derive(Deserialize)]
@@ -19,6 +20,13 @@ struct Image {
 struct Config {
     volumes: Option<BTreeMap<String, IgnoredAny>>,
     healthcheck: Option<HealthConfig>,
+}
+
+/// The response to `POST /containers/create`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Created {
+    id: String,
 }
 
 /// One message in the response to `POST /images/create`.
@@ -45,6 +53,16 @@ pub async fn has_health_check(image: &str) -> anyhow::Result<bool> {
     let image: Image = get(&format!("/images/{image}/json")).await?;
     let check = image.config.and_then(|config| config.healthcheck);
     Ok(check.is_some_and(|check| check.test.first().is_some_and(|kind| kind != "NONE")))
+}
+
+/// Whether the image has a file or a directory at `path`. The Engine shows only the files of containers, so this
+/// creates one, and removes it without starting it. Fails if the Engine lacks the image.
+pub async fn has_path(image: &str, path: &str) -> anyhow::Result<bool> {
+    let request = json!({"Image": image, "Cmd": ["true"], "HostConfig": {"NetworkMode": "none"}});
+    let Created { id } = post("/containers/create", &request).await?;
+    let found = exists(&format!("/containers/{id}/archive?path={}", escape(path))).await;
+    delete::<IgnoredAny>(&format!("/containers/{id}?v=1")).await?;
+    found
 }
 
 /// Pulls the image for `platform`, or for the Engine's own. `login` is the header `X-Registry-Auth`.

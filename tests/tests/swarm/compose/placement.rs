@@ -133,6 +133,27 @@ pub fn pulls_an_image_for_its_volumes(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
+pub fn warns_about_files_that_a_volume_may_not_get(fixture: &Fixture) -> Result<()> {
+    const FILE: &str = r#"services:
+  init: {image: busybox, volumes: ["site:/out"]}
+  web: {image: busybox, volumes: ["site:/var/www:ro"], depends_on: [init]}
+  backup: {image: busybox, volumes: ["site:/absent:ro"], depends_on: [init]}
+volumes:
+  site:
+"#;
+    let project = Project::new(fixture, "late")?;
+    project.write("compose.yaml", FILE)?;
+    let output = project.deploy(&["--dry-run"])?;
+    let warnings = output.stderr.lines().filter(|line| line.contains("new volume"));
+    let warnings = Vec::from_iter(warnings);
+    ensure!(output.success() && warnings.len() == 1, "{output}");
+    ensure!(
+        warnings[0].contains("/var/www in the image of late_web") && warnings[0].ends_with("that mount"),
+        "{output}"
+    );
+    Ok(())
+}
+
 /// Runs a script in one of the service's containers.
 fn shell(fixture: &Fixture, service: &str, script: &str) -> Result<String> {
     let tasks = swarm::containers(&fixture.cluster, service)?;

@@ -5,8 +5,8 @@ use skep_model::{MountKind, ServiceSpec};
 
 use super::placement::{mounting, on};
 use super::{constraints, deployed, errors, run, spec, swarm};
-use crate::core::kept_volumes;
 use crate::core::swarm_state::Swarm;
+use crate::core::{image_files, kept_volumes};
 
 fn kept(spec: &ServiceSpec) -> Vec<&str> {
     kept_volumes::mounts(spec)
@@ -136,4 +136,30 @@ fn a_subpath_that_a_dependency_creates_gets_no_files_of_the_image() {
         let web = run(&services, &swarm(), false).0.services.remove(1).spec;
         assert_eq!(web.task.container.mounts[0].volume.no_copy, !is_copied);
     }
+}
+
+#[test]
+fn a_mount_is_late_if_another_service_can_write_to_its_new_volume_first() {
+    let service = |image: &str, volume: &str, depends_on: Value| {
+        let mut service = mounting(&[volume]);
+        service["image"] = json!(image);
+        service["depends_on"] = depends_on;
+        service
+    };
+    let late = |services: &Value, swarm: &Swarm| {
+        let stack = run(services, swarm, false).0;
+        let mounts = image_files::late_mounts(&Vec::from_iter(&stack.services), swarm);
+        Vec::from_iter(mounts.iter().map(|mount| mount.image.to_string())).join(" ")
+    };
+    let services = json!({
+        "init": service("init:1", "data", json!({})),
+        "between": {"depends_on": {"init": {}}},
+        "twin": service("init:1", "data:ro", json!({})),
+        "web": service("web:1", "data:ro", json!({"init": {}})),
+        "writer": service("writer:1", "data", json!({"between": {}, "twin": {}})),
+    });
+    assert_eq!(late(&services, &swarm()), "web:1 writer:1");
+    let mut with_volume = swarm();
+    with_volume.found_volumes.insert("shop_data".to_string());
+    assert_eq!(late(&services, &with_volume), "");
 }

@@ -33,11 +33,7 @@ pub fn find_unrecorded(cx: &mut Context, spec: &ServiceSpec) -> Vec<VolumeLocati
 /// Reports a volume that may be on a node that did not respond.
 fn check_lookup(cx: &mut Context, name: &str, is_constrained: bool) {
     let swarm = cx.swarm;
-    let is_known = swarm.is_mounted(name)
-        || swarm.records.iter().any(|record| record.name == name)
-        || swarm.found_volumes.contains(name)
-        || swarm.volumes.volumes.iter().any(|volume| volume.name == name);
-    if is_known || swarm.volumes.unreachable.is_empty() {
+    if swarm.knows_volume(name) || swarm.volumes.unreachable.is_empty() {
         return;
     }
     let nodes = swarm.volumes.unreachable.join(", ");
