@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use skep_client::output::Output;
 use skep_client::restore::AddressArgs;
 
 use crate::allow_rule::AllowRule;
@@ -40,6 +41,8 @@ pub enum MigrateCommand {
         key_file: Option<PathBuf>,
         #[command(flatten)]
         ssh: SshOptions,
+        #[command(flatten)]
+        output: Output,
     },
     /// Serve the requests of a `skep migrate` that runs on another host
     #[command(hide = true)]

@@ -20,6 +20,7 @@ mod prune_holds;
 mod retry;
 mod single_host;
 mod single_host_undo;
+mod status;
 mod status_report;
 mod swarm_dir_backup;
 mod swarm_dir_reader;
@@ -29,6 +30,7 @@ mod verify;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use skep_client::output::Format;
 use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_migrate_common::command::{MigrateCommand, SourceOptions, SshOptions};
@@ -36,6 +38,8 @@ use skep_model::recovery_requests::AddressOptions;
 
 use self::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
 use self::multi_host::MigrationRecord;
+use self::status::{State, Status};
+use self::status_report::Report;
 use self::swarm_dir_reader::SwarmReader;
 use crate::core::plan_output;
 use crate::core::translate::node_named;
@@ -78,7 +82,11 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             );
             multi_host::run(swarm_dir, reader, ssh, consent, host).await
         }
-        MigrateCommand::Status { key_file, ssh } => status(key_file, ssh).await,
+        MigrateCommand::Status {
+            key_file,
+            ssh,
+            output,
+        } => status(key_file, ssh, output.format).await,
         MigrateCommand::Serve => multi_host::request_handler::run().await,
         MigrateCommand::Undo { options, ssh } => {
             let swarm_dir = docker_swarm_dir().await;
@@ -156,29 +164,31 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     Ok(())
 }
 
-async fn status(key_file: Option<PathBuf>, ssh: SshOptions) -> anyhow::Result<()> {
+async fn status(key_file: Option<PathBuf>, ssh: SshOptions, format: Format) -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
     if MigrationRecord::path(&swarm_dir).exists() {
         let reader = SwarmReader::new(SourceOptions::newest(key_file)).await?;
-        return multi_host::status(swarm_dir, reader, ssh).await;
+        return multi_host::status(swarm_dir, reader, ssh, format).await;
     }
+    let print = |state, message: &str| Status::begin(state, format!("{message}."), format).finish();
     if encrypted_state::SealedState::beside(&swarm_dir).exists() {
-        say!("{}.", single_host::UNDO_INCOMPLETE);
-        return Ok(());
+        return print(State::UndoIncomplete, single_host::UNDO_INCOMPLETE);
     }
     if is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
-        say!("{}.", single_host::MIGRATION_INCOMPLETE);
-        return Ok(());
+        return print(State::StepIncomplete, single_host::MIGRATION_INCOMPLETE);
     }
     if is_in_docker_swarm(&swarm_dir) {
-        say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
-        return Ok(());
+        let message = "This host is in a Docker swarm. `skep migrate plan` shows how to move it";
+        return print(State::NotStarted, message);
     }
     if single_host::is_migration_incomplete(&swarm_dir).await {
-        say!("{}.", single_host::MIGRATION_INCOMPLETE);
-        return Ok(());
+        return print(State::StepIncomplete, single_host::MIGRATION_INCOMPLETE);
     }
-    status_report::show().await?;
-    single_host::print_undo_hint(&swarm_dir);
+    let mut status = Status::begin(State::Done, String::new(), format);
+    status.report = Some(Report::read().await?);
+    status.finish()?;
+    if format == Format::Table {
+        single_host::print_undo_hint(&swarm_dir);
+    }
     Ok(())
 }

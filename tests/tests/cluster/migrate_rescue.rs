@@ -157,6 +157,12 @@ fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
         ensure!(status.contains("which has not joined yet"), "{status}");
         Ok(Some(status))
     })?;
+    let json = one.skep(&["migrate", "status", "--format", "json"])?;
+    let json: serde_json::Value = serde_json::from_str(&json)?;
+    ensure!(
+        json["state"] == "done" && json["report"]["awaited_hosts"][0]["name"] == two.name(),
+        "{json}"
+    );
     let line = status
         .0
         .lines()

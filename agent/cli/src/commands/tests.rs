@@ -25,7 +25,7 @@ All commands follow these rules:
 1. A command is `skep [NOUN...] VERB [NAME]`. Nouns are singular, and a noun alone prints its help.
 2. `ls` (or `list`) lists objects, and `rm` (or `remove`) removes them. `add` and `set` store what you supply, and `create` makes something new.
 3. A feature has `on`, `off` and `status`. `on` takes the settings, and changes them if you run it again.
-4. `ls`, `status` and reports such as `ps` and `flows` change nothing, and accept `--format json`. Only `skep migrate status` has no JSON.
+4. `ls`, `status` and reports such as `ps` and `flows` change nothing, and accept `--format json`.
 5. `--yes` (`-y`) skips a confirmation, and `--detach` (`-d`) does not wait.
 
 On a terminal, tables wrap at 120 columns. In a pipe, each row is one line. Scripts should read the JSON, which has exact times.

@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::json_accessors::{list, text};
+use skep_client::output::Format;
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_migrate_common::command::{ConsentOptions, SourceOptions, SshOptions, UndoOptions};
@@ -46,7 +47,8 @@ use super::docker_daemon::is_in_docker_swarm;
 use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
 use super::retry::retry;
-use super::status_report::{self, Counts};
+use super::status::{State, Status};
+use super::status_report::{self, Counts, Report};
 use super::swarm_dir_reader::SwarmReader;
 use super::{docker_services, inventory, verify};
 use crate::core::import::{ImportError, name_collisions};
@@ -206,13 +208,27 @@ async fn show_plan(migrator: &mut Migrator, until: Option<&str>) -> anyhow::Resu
     Ok(observed)
 }
 
-pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+pub async fn status(
+    swarm_dir: PathBuf,
+    reader: SwarmReader,
+    ssh_options: SshOptions,
+    output: Format,
+) -> anyhow::Result<()> {
     let record = MigrationRecord::load(&swarm_dir)?.context("no migration is in progress")?;
-    say!("{}", format::phase(&record));
-    match record.phase {
-        Phase::Done => return status_report::show().await,
+    let state = match record.phase {
+        Phase::BetweenSteps => State::InProgress,
+        Phase::Switching { .. } => State::StepIncomplete,
+        Phase::Done => State::Done,
+        Phase::Undoing { .. } => State::UndoIncomplete,
+    };
+    let mut status = Status::begin(state, format::phase(&record), output);
+    match state {
+        State::Done => {
+            status.report = Some(Report::read().await?);
+            return status.finish();
+        }
         // During an undo, show only the phase, because Skep's swarm may be gone already.
-        Phase::Undoing { .. } => return Ok(()),
+        State::UndoIncomplete => return status.finish(),
         _ => {}
     }
     // Update the port forwarding table only if the lock is free. Otherwise another `skep migrate` is running,
@@ -227,10 +243,12 @@ pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOpt
     let sealed = SealedState::beside(&migrator.swarm_dir)
         .load()?
         .map(|backup| backup.state);
-    say!(
-        "\n{}",
-        format::placement(&migrator.record, &observed, &sealed.unwrap_or_default())
-    );
+    status.placement = Some(format::placement(
+        &migrator.record,
+        &observed,
+        &sealed.unwrap_or_default(),
+    ));
+    status.finish()?;
     if should_refresh {
         migrator.update_forwarding(&observed).await?;
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_host::say;
+use skep_host::say_error;
 use tokio::time::{Instant, sleep};
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -30,7 +30,7 @@ pub async fn retry<T>(
                 return Err(error.context(format!("waited for {} s", timeout.as_secs())));
             }
             Err(error) if Instant::now() >= report => {
-                say!("    waiting: {error:#}");
+                say_error!("    waiting: {error:#}");
                 report = Instant::now() + REPORT_INTERVAL;
             }
             Err(_) => {}

@@ -1,4 +1,4 @@
-//! `skep migrate status`: shows how many tasks run after a migration, and why the other tasks do not run.
+//! Reports how many tasks run after a migration, and why the other tasks do not run.
 //! Also prints the join command for each host of the old swarm.
 
 use std::cmp::Reverse;
@@ -53,41 +53,83 @@ impl fmt::Display for Counts {
 }
 
 pub async fn show() -> anyhow::Result<()> {
-    report("").await
+    say!("{}", Report::read().await?);
+    Ok(())
 }
 
 /// Like [`show`], but first prints the old swarm's counts.
 pub async fn show_after(before: &Counts) -> anyhow::Result<()> {
     say!("Before the move:  {before}");
-    report("Now:              ").await
+    say!("Now:              {}", Report::read().await?);
+    Ok(())
 }
 
-async fn report(heading: &str) -> anyhow::Result<()> {
-    let services = get("/services").await?;
-    let tasks = get("/tasks").await?;
-    let runs = |task: &&Value| task["Status"]["State"] == "running";
-    let counts = Counts {
-        services: list(&services).len(),
-        secrets: list(&get("/secrets").await?).len(),
-        configs: list(&get("/configs").await?).len(),
-        running: list(&tasks).iter().filter(runs).count(),
-    };
-    say!("{heading}{counts}");
-    let idle = not_running(&services, &tasks);
-    if !idle.is_empty() {
-        say!("\nNot running (`skep explain SERVICE` shows details):");
-        idle.iter().for_each(|line| say!("  {line}"));
+/// The state of Skep's swarm after a migration.
+#[derive(serde::Serialize)]
+pub struct Report {
+    counts: Counts,
+    /// The tasks that do not run, each with the reason.
+    not_running: BTreeSet<String>,
+    awaited_hosts: Vec<AwaitedHost>,
+}
+
+/// A host of the old swarm that has not joined yet.
+#[derive(serde::Serialize)]
+struct AwaitedHost {
+    name: String,
+    role: String,
+    node_id: String,
+    last_address: String,
+    join_command: String,
+}
+
+impl Report {
+    pub async fn read() -> anyhow::Result<Report> {
+        let services = get("/services").await?;
+        let tasks = get("/tasks").await?;
+        let runs = |task: &&Value| task["Status"]["State"] == "running";
+        Ok(Report {
+            counts: Counts {
+                services: list(&services).len(),
+                secrets: list(&get("/secrets").await?).len(),
+                configs: list(&get("/configs").await?).len(),
+                running: list(&tasks).iter().filter(runs).count(),
+            },
+            not_running: not_running(&services, &tasks),
+            awaited_hosts: awaited_hosts(&get("/swarm").await?, &get("/nodes").await?),
+        })
     }
-    let joins = join_commands(&get("/swarm").await?, &get("/nodes").await?);
-    if !joins.is_empty() {
-        say!(
-            "\nThese hosts have not joined yet. Each gets its node id, labels and role back by its own line. Run \
-             `skep migrate leave` and `skep docker-socket on` there first.\n\n{}\n\n\
-             If a host is lost for good, remove its node with `docker node rm`. Its tasks then start elsewhere, with empty volumes.",
-            joins.join("\n")
-        );
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.counts)?;
+        if !self.not_running.is_empty() {
+            write!(f, "\n\nNot running (`skep explain SERVICE` shows details):")?;
+            for line in &self.not_running {
+                write!(f, "\n  {line}")?;
+            }
+        }
+        if self.awaited_hosts.is_empty() {
+            return Ok(());
+        }
+        writeln!(
+            f,
+            "\n\nThese hosts have not joined yet. Each gets its node id, labels and role back by its own line. Run \
+             `skep migrate leave` and `skep docker-socket on` there first.\n"
+        )?;
+        for host in &self.awaited_hosts {
+            writeln!(
+                f,
+                "  {} ({}, node {}, last address {}):\n    {}",
+                host.name, host.role, host.node_id, host.last_address, host.join_command
+            )?;
+        }
+        write!(
+            f,
+            "\nIf a host is lost for good, remove its node with `docker node rm`. Its tasks then start elsewhere, with empty volumes."
+        )
     }
-    Ok(())
 }
 
 fn is_waiting(task: &Value) -> bool {
@@ -128,25 +170,26 @@ fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
     slots.into_iter().filter_map(line).collect()
 }
 
-fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
+fn awaited_hosts(swarm: &Value, nodes: &Value) -> Vec<AwaitedHost> {
     let leader = list(nodes)
         .iter()
         .find(|node| node["ManagerStatus"]["Leader"] == true);
     let address = leader.map_or("MANAGER".to_string(), |node| text(&node["ManagerStatus"]["Addr"]));
-    let line = |node: &Value| {
+    let host = |node: &Value| {
         let role = node["AwaitedAs"].as_str()?;
         let token =
             unmigrated_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]).into());
-        let name = text(&node["Description"]["Hostname"]);
-        let id = text(&node["ID"]);
-        let seen_at = text(&node["Status"]["Addr"]);
-        Some(format!(
-            "  {name} ({role}, node {id}, last address {seen_at}):\n    docker swarm join --token {token} {address}"
-        ))
+        Some(AwaitedHost {
+            name: text(&node["Description"]["Hostname"]),
+            role: role.to_string(),
+            node_id: text(&node["ID"]),
+            last_address: text(&node["Status"]["Addr"]),
+            join_command: format!("docker swarm join --token {token} {address}"),
+        })
     };
-    let mut lines: Vec<String> = list(nodes).iter().filter_map(line).collect();
-    lines.sort();
-    lines
+    let mut hosts: Vec<AwaitedHost> = list(nodes).iter().filter_map(host).collect();
+    hosts.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
+    hosts
 }
 
 #[cfg(test)]

@@ -17,8 +17,6 @@ const REPORTS: [&str; 12] = [
 ];
 /// Nouns that end in `s`, but are not the plural of an object.
 const MASS_NOUNS: [&str; 3] = ["dns", "ingress", "metrics"];
-/// Its output is a set of instructions, not data.
-const WITHOUT_JSON: &str = "skep migrate status";
 
 /// Calls `check` with the path and the definition of each visible command.
 fn for_each_command(check: impl Fn(&str, &Command)) {
@@ -85,7 +83,7 @@ fn whatever_shows_data_has_format_json() {
     for_each_command(|path, command| {
         let name = command.get_name();
         let shows_data = ["ls", "status"].contains(&name) || REPORTS.contains(&name);
-        if shows_data && !command.has_subcommands() && path != WITHOUT_JSON {
+        if shows_data && !command.has_subcommands() {
             let format = command
                 .get_arguments()
                 .find(|option| option.get_long() == Some("format"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use skep_host::say;
+use skep_host::say_error;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
@@ -120,7 +120,7 @@ impl HostConnection {
                 // The request was echoed, so SSH allocated a terminal. Give up, because printing the echo
                 // would show secrets.
                 None if line.trim() == request.trim() => return None,
-                None => say!("    {}: {line}", self.name),
+                None => say_error!("    {}: {line}", self.name),
             }
         }
     }

@@ -17,6 +17,7 @@ use crate::core::service_groups::{Group, groups};
 use crate::core::service_requirements::in_both_swarms;
 use crate::core::service_routing::not_running;
 use crate::engine::docker_daemon::saved_swarm_dir;
+use crate::engine::status::{HostPlacement, HostSwarm, Placement, section};
 use crate::engine::swarm_dir_backup::backup_path;
 
 /// The downtime measurements of each host, by node id.
@@ -63,15 +64,8 @@ pub fn plan(
         ));
     }
     plan_output::render(&observed.old, &observed.docker)
-        + &section("During the move", meanwhile)
-        + &section("Steps", numbered.collect())
-}
-
-fn section(heading: &str, lines: Vec<String>) -> String {
-    match lines.is_empty() {
-        true => String::new(),
-        false => format!("\n\n{heading}:\n  {}", lines.join("\n").replace('\n', "\n  ")),
-    }
+        + &section("During the move", &meanwhile)
+        + &section("Steps", &Vec::from_iter(numbered))
 }
 
 fn titles(state: &ClusterState, predicate: impl Fn(&Group) -> bool) -> impl Iterator<Item = String> {
@@ -166,19 +160,18 @@ pub fn phase(record: &MigrationRecord) -> String {
 
 /// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an
 /// unfinished step, which are in neither swarm.
-pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
+pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> Placement {
     let host = |host: &Host| {
         let status = &observed.statuses[&host.id];
-        let role = if status.is_manager { "manager" } else { "worker" };
-        let role = if status.error_state.is_empty() {
-            role
-        } else {
-            status.error_state.as_str()
-        };
-        match status.swarm {
-            Some(Swarm::Docker) => format!("{}: Docker Swarm, {role}", host.name),
-            Some(Swarm::Skep) => format!("{}: Skep, {role}", host.name),
-            None => format!("{}: between both", host.name),
+        HostPlacement {
+            name: host.name.clone(),
+            swarm: match status.swarm {
+                Some(Swarm::Docker) => HostSwarm::Docker,
+                Some(Swarm::Skep) => HostSwarm::Skep,
+                None => HostSwarm::Neither,
+            },
+            is_manager: status.is_manager,
+            error: status.error_state.clone(),
         }
     };
     let docker = &observed.docker.backup.state;
@@ -208,23 +201,13 @@ pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &Cl
         missing
             .extend(between.map(|id| format!("{}: in neither swarm until the step is finished", name(id))));
     }
-    let sections = [
-        section("Hosts", record.hosts.iter().map(host).collect()),
-        section(
-            "In Docker Swarm; deploy these there",
-            titles(docker, |group| !is_shared(group)).collect(),
-        ),
-        section(
-            "On both sides; deploy these in Docker Swarm",
-            titles(docker, is_shared).collect(),
-        ),
-        section(
-            "In Skep; deploy these on its manager",
-            titles(skep, |group| !is_shared(group)).collect(),
-        ),
-        section("Not running", missing),
-    ];
-    sections.concat().trim_start().to_string()
+    Placement {
+        hosts: record.hosts.iter().map(host).collect(),
+        in_docker: titles(docker, |group| !is_shared(group)).collect(),
+        in_both: titles(docker, is_shared).collect(),
+        in_skep: titles(skep, |group| !is_shared(group)).collect(),
+        not_running: missing,
+    }
 }
 
 pub fn undo_hint(swarm_dir: &Path) -> String {

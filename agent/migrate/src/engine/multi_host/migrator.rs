@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use skep_host::say;
+use skep_host::say_error;
 use skep_model::{Node, NodeId, NodeSpec};
 use skep_network::port_forwarding::core::table::ForwardingTable;
 use skep_orchestrator::snapshot;
@@ -339,7 +339,7 @@ impl Migrator {
         for (host, warnings) in hosts.zip(warnings) {
             for warning in warnings.iter().map(|warning| format!("{}: {warning}", host.name)) {
                 if self.warnings.insert(warning.clone()) {
-                    say!("    {warning}");
+                    say_error!("    {warning}");
                 }
             }
         }
