@@ -27,6 +27,7 @@ use crate::driver::io::state::DataPlaneHandle;
 use crate::driver::io::{bridge_classifier, ipv6_default_route, socket as driver_socket};
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
+use crate::firewall::io::conntrack::Conntrack;
 use crate::firewall::io::watcher;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
@@ -131,6 +132,7 @@ pub async fn start(
         resolvers: Resolvers::new(dns.handle()),
         zones: ZoneServer::new(config.identity.clone(), nft_ended.clone()),
         firewall: NftTable::new("replace table skep", nft_ended),
+        conntrack: Conntrack::default(),
     };
     let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;
     let flow_monitor = FlowMonitor::new(

@@ -10,12 +10,13 @@ mod flow_eviction;
 mod outgoing;
 mod ports;
 mod standalone;
+mod udp_senders;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::suite::{self, gate};
+use skep_tests::suite::{self, gate, slow};
 use skep_tests::until;
 
 use encrypted::encrypted_network_leaks_no_cleartext;
@@ -99,6 +100,10 @@ fn main() -> ExitCode {
             gate(
                 "docker_run_publishes_on_an_overlay",
                 docker_run_publishes_on_an_overlay,
+            ),
+            slow(
+                "udp_senders_follow_a_host_port",
+                udp_senders::udp_senders_follow_a_host_port,
             ),
             gate(
                 "failed_step_leaves_no_other_step_stale",

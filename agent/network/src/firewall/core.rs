@@ -1,7 +1,9 @@
 //! Builds the text of the rules, and recognizes the events that report their removal.
 
+pub(crate) mod conntrack;
 pub(crate) mod iptables_rules;
 pub(crate) mod nft_events;
 pub(crate) mod notrack;
 pub(crate) mod ruleset;
 pub(crate) mod samples;
+pub(crate) mod stale_flows;

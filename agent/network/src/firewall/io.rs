@@ -1,6 +1,7 @@
 //! Installs the rules with `nft`, `iptables` and firewalld, and restores them when another program removes
 //! them.
 
+pub(crate) mod conntrack;
 pub(crate) mod firewalld;
 pub mod iptables;
 pub(crate) mod nft_events;

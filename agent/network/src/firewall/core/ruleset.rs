@@ -369,7 +369,7 @@ fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> Strin
 }
 
 /// The endpoint's alias address on `docker_gwbridge`, or its own address if it has no alias.
-fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
+pub fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
     let alias = inputs
         .gwbridge
         .and_then(|bridge| bridge.aliases.get(&local.address));

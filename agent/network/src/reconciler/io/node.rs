@@ -11,6 +11,7 @@ use crate::core::problems::Problems;
 use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
 use crate::dns::io::zone_server::ZoneServer;
+use crate::firewall::io::conntrack::Conntrack;
 use crate::io::nft_table::NftTable;
 use crate::links::io::node_interfaces::NodeInterfaces;
 use crate::mesh::io::ipv6::IngressIpv6;
@@ -51,6 +52,7 @@ pub struct Features {
     pub zones: ZoneServer,
     /// The table `skep`.
     pub firewall: NftTable,
+    pub conntrack: Conntrack,
 }
 
 impl NetworkReconciler {

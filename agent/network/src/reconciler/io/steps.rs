@@ -17,6 +17,7 @@ use crate::datapath::core::tables;
 use crate::dns::core::container_table;
 use crate::dns::io::host_settings;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
+use crate::firewall::core::stale_flows;
 use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
@@ -351,12 +352,13 @@ impl NetworkReconciler {
     async fn firewall(&mut self, run: &mut StepRun) -> StepResult {
         if run.has_changed(Input::FirewallLoss) {
             self.features.firewall.invalidate();
+            self.features.conntrack.invalidate();
         }
         let values = &self.values;
         let assignments = values.assignments.read(run);
         let tables = values.tables.read(run);
         let locals = values.endpoints.read(run);
-        let script = ruleset::script(&FirewallInputs {
+        let inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
             locals: locals.values().collect(),
@@ -367,8 +369,12 @@ impl NetworkReconciler {
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
             extra_chains: allow_lists::chain(tables) + &source_port_remap::chains(tables),
-        });
-        in_force(self.features.firewall.sync(script).await)?;
+        };
+        in_force(self.features.firewall.sync(ruleset::script(&inputs)).await)?;
+        let translations = stale_flows::translations(&inputs);
+        self.features
+            .conntrack
+            .sync(translations, tables, &mut run.problems);
         if !locals.is_empty() {
             nftables::check_forwarding(&mut run.problems)?;
         }

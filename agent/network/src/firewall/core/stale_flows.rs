@@ -1,0 +1,179 @@
+//! Decides which conntrack entries a change of the published UDP ports makes stale.
+//!
+//! The kernel applies NAT rules only to a flow's first packet, and keeps the result while packets arrive. A
+//! UDP sender that keeps its socket would therefore never reach a new task. TCP clients connect again.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+
+use skep_ebpf_loader::{Protocol, Tables};
+
+use crate::core::constants::{MESH_ADDRESS, RESOLVER};
+use crate::firewall::core::conntrack::Tuple;
+use crate::firewall::core::ruleset::{FirewallInputs, alias_of};
+
+/// A UDP port of this node, and one destination to which the firewall translates it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Translation {
+    port: u16,
+    /// Unspecified if the port is published on all addresses.
+    address: Ipv4Addr,
+    target: SocketAddrV4,
+}
+
+/// Lists the translations of UDP ports in the firewall's script.
+pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
+    let mut found = BTreeSet::new();
+    let mut add = |address, port, target, target_port| {
+        let target = SocketAddrV4::new(target, target_port);
+        found.insert(Translation {
+            port,
+            address,
+            target,
+        });
+    };
+    for port in inputs.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
+        add(Ipv4Addr::UNSPECIFIED, port.number, MESH_ADDRESS, port.number);
+    }
+    for entry in &inputs.dedicated {
+        if entry.port.protocol == Protocol::Udp {
+            add(
+                entry.address,
+                entry.port.number,
+                entry.placeholder,
+                entry.port.number,
+            );
+        }
+    }
+    for local in &inputs.locals {
+        for record in &local.ports {
+            if let (Protocol::Udp, IpAddr::V4(address)) = (record.port().protocol, record.host_ip) {
+                for target in [local.address, alias_of(inputs, local)] {
+                    add(address, record.host_port, target, record.container_port);
+                }
+            }
+        }
+    }
+    found
+}
+
+/// A change of the firewall's translations.
+#[derive(Debug)]
+pub struct Change<'a> {
+    current: &'a BTreeSet<Translation>,
+    /// The addresses and ports whose translations have changed.
+    changed: BTreeSet<SocketAddrV4>,
+    host_addresses: BTreeSet<IpAddr>,
+}
+
+impl<'a> Change<'a> {
+    pub fn new(
+        previous: &BTreeSet<Translation>,
+        current: &'a BTreeSet<Translation>,
+        tables: &Tables,
+    ) -> Self {
+        let changed = previous.symmetric_difference(current);
+        let uplinks = tables.uplinks.iter().flat_map(|uplink| &uplink.addresses);
+        let floating_ips = tables.floating_ips.iter().map(|entry| &entry.address);
+        let addresses = uplinks.chain(floating_ips).chain(&tables.other_addresses);
+        Self {
+            current,
+            changed: changed
+                .map(|one| SocketAddrV4::new(one.address, one.port))
+                .collect(),
+            host_addresses: addresses.copied().collect(),
+        }
+    }
+
+    /// Whether a conntrack entry leads the packets for a changed port to the wrong place.
+    ///
+    /// Both ends of the entry count. A server such as WireGuard also sends first, and the packets of its peer
+    /// are then replies.
+    pub fn is_stale(&self, original: Tuple, reply: Tuple) -> bool {
+        self.misleads(original.destination, reply.source) || self.misleads(reply.destination, original.source)
+    }
+
+    /// Whether packets to `dialed` must no longer go to `target`.
+    fn misleads(&self, dialed: SocketAddrV4, target: SocketAddrV4) -> bool {
+        let port = dialed.port();
+        let is_changed = [*dialed.ip(), Ipv4Addr::UNSPECIFIED]
+            .into_iter()
+            .any(|address| self.changed.contains(&SocketAddrV4::new(address, port)));
+        let is_current = [*dialed.ip(), Ipv4Addr::UNSPECIFIED].into_iter().any(|address| {
+            self.current.contains(&Translation {
+                port,
+                address,
+                target,
+            })
+        });
+        is_changed && !is_current && (dialed != target || self.is_host(*dialed.ip()))
+    }
+
+    fn is_host(&self, address: Ipv4Addr) -> bool {
+        let is_listed = address != RESOLVER && self.host_addresses.contains(&IpAddr::V4(address));
+        is_listed || address.is_loopback() || address == MESH_ADDRESS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: &str = "203.0.113.1:4000";
+
+    fn translation(published: &str, target: &str) -> Translation {
+        let published: SocketAddrV4 = published.parse().unwrap();
+        Translation {
+            port: published.port(),
+            address: *published.ip(),
+            target: target.parse().unwrap(),
+        }
+    }
+
+    #[test]
+    fn only_entries_that_contradict_a_changed_port_are_stale() {
+        let kept = translation("0.0.0.0:123", "10.0.1.5:123");
+        let previous = BTreeSet::from([
+            kept,
+            translation("0.0.0.0:514", "10.0.1.10:5140"),
+            translation("0.0.0.0:69", "10.0.1.10:69"),
+        ]);
+        let current = BTreeSet::from([
+            kept,
+            translation("0.0.0.0:514", "10.0.1.11:5140"),
+            translation("192.0.2.1:8125", "10.0.1.11:8125"),
+        ]);
+        let tables = Tables {
+            other_addresses: vec![[192, 0, 2, 1].into(), [192, 0, 2, 2].into()],
+            ..Tables::default()
+        };
+        let change = Change::new(&previous, &current, &tables);
+        let tuple = |source: &str, destination: &str| Tuple {
+            source: source.parse().unwrap(),
+            destination: destination.parse().unwrap(),
+        };
+        for (dialed, target, is_stale) in [
+            ("192.0.2.1:514", "10.0.1.10:5140", true),
+            ("192.0.2.1:514", "192.0.2.1:514", true),
+            ("127.0.0.1:514", "127.0.0.1:514", true),
+            ("192.0.2.1:69", "10.0.1.10:69", true),
+            ("192.0.2.1:8125", "192.0.2.1:8125", true),
+            ("192.0.2.1:514", "10.0.1.11:5140", false),
+            ("198.51.100.1:514", "198.51.100.1:514", false),
+            ("192.0.2.2:8125", "172.17.0.2:8125", false),
+            ("192.0.2.1:123", "172.17.0.2:123", false),
+        ] {
+            let (inbound, outbound) = (tuple(PEER, dialed), tuple(target, PEER));
+            assert_eq!(
+                change.is_stale(inbound, outbound),
+                is_stale,
+                "{dialed} to {target}"
+            );
+            assert_eq!(
+                change.is_stale(outbound, inbound),
+                is_stale,
+                "{target} as {dialed}"
+            );
+        }
+    }
+}
