@@ -105,6 +105,10 @@ fn main() -> ExitCode {
                 "udp_senders_follow_a_host_port",
                 udp_senders::udp_senders_follow_a_host_port,
             ),
+            slow(
+                "udp_senders_may_start_before_a_mesh_port",
+                udp_senders::udp_senders_may_start_before_a_mesh_port,
+            ),
             gate(
                 "failed_step_leaves_no_other_step_stale",
                 failed_step::failed_step_leaves_no_other_step_stale,

@@ -123,3 +123,24 @@ pub fn udp_senders_follow_a_host_port(fixture: &Fixture) -> Result<()> {
     senders.iter().try_for_each(|sender| sender.reach(&second))?;
     remove_containers(fixture)
 }
+
+pub fn udp_senders_may_start_before_a_mesh_port(fixture: &Fixture) -> Result<()> {
+    const PORT: u16 = 12_201;
+    let node = fixture.node();
+    start_neighbour(fixture)?;
+    fixture.request("create-local ingress")?;
+    let first = start(node, "ingress", "10.255.0.11", "first", &[])?;
+    let mut senders = local_senders(fixture, PORT)?;
+    fixture.request("published logs 12201/udp 80 10.255.0.11@1")?;
+    // A socket that connects from now on is redirected to this address.
+    let (host, mesh) = (node.space()?.netns(), Ipv4Addr::new(169, 254, 1, 1));
+    senders.push(Sender::start("the node", &host, mesh, PORT)?);
+    senders.iter().try_for_each(|sender| sender.reach(&first))?;
+
+    // The service changes to `mode=host`.
+    fixture.request("remove published/logs")?;
+    node.docker_ok(&["rm", "-f", "first"])?;
+    let second = start(node, "app", "10.0.1.11", "second", &["-p", "12201:80/udp"])?;
+    senders.iter().try_for_each(|sender| sender.reach(&second))?;
+    remove_containers(fixture)
+}

@@ -12,7 +12,7 @@ use skep_ebpf_loader::{
 };
 
 use crate::bridges::core::gwbridge::first_alias;
-use crate::core::constants::{MESH_ADDRESS, RESOLVER};
+use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::nft_syntax::{nft_set, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
@@ -88,7 +88,7 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///   have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients
 ///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
 ///   own processes connects, an eBPF socket program redirects it to the mesh address. For these processes,
-///   the rules only replace a loopback source address.
+///   the rules only replace a loopback source address. Older UDP sockets need [`connected_udp_chain`].
 /// - The host and its overlay containers reach a `docker run -p` port at the container's alias
 ///   (`bridges/core/gwbridge.rs`), because the data plane uses the alias as the source of all replies to the
 ///   host. These connections get the address of `docker_gwbridge` as their source. Outside clients keep their
@@ -127,6 +127,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let extra_chains = &inputs.extra_chains;
     let hairpin = hairpin_chains(inputs, &open);
     let confined = confined_chains(inputs);
+    let connected_udp = connected_udp_chain(inputs);
     format!(
         "table inet {TABLE}
 delete table inet {TABLE}
@@ -150,7 +151,7 @@ table inet {TABLE} {{
 \t}}
 {extra_chains}{hairpin}{confined}\tchain skep_local_clients {{
 {to_aliases}\t}}
-{gwbridge}\tchain skep_prerouting {{
+{connected_udp}{gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
 \t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
 {to_mesh}\t\tiifgroup {group} goto skep_local_clients
@@ -190,6 +191,40 @@ table inet {TABLE} {{
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter reject with icmpx type admin-prohibited
 \t}}
 }}
+"
+    )
+}
+
+/// Returns the chain for the node's own UDP sockets that connected before a port was published, such as the
+/// socket of Docker's log driver `gelf`. The eBPF socket program decides only during connect(2) whether a
+/// socket is redirected to the mesh address. These rules correct that decision, in either direction.
+fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
+    let is_udp = |port: Port| port.protocol == Protocol::Udp;
+    let mut rules = dedicated_rules(inputs);
+    // Port 53 stays free for resolvers on the loopback and on bridges. DNS clients connect for each query.
+    let shared = inputs
+        .ports
+        .iter()
+        .filter(|port| is_udp(**port) && port.number != DNS_PORT);
+    if let Some(ports) = port_set(shared.map(|port| port.number)) {
+        rules +=
+            &format!("\t\tip daddr != {RESOLVER} udp dport {ports} {TO_HOST} dnat ip to {MESH_ADDRESS}\n");
+    }
+    // These ports may have been in the routing mesh when a socket connected.
+    let to_mesh = format!("ip daddr {MESH_ADDRESS}");
+    for local in &inputs.locals {
+        for record in &local.ports {
+            if is_udp(record.port()) && record.host_ip == Ipv4Addr::UNSPECIFIED {
+                rules += &port_rule(record, &to_mesh, alias_of(inputs, local));
+            }
+        }
+    }
+    format!(
+        "\tchain skep_connected_udp {{
+\t\t# Runs after the rules of Docker and of a migration.
+\t\ttype nat hook output priority -99; policy accept;
+\t\tmeta l4proto != udp accept
+{rules}\t}}
 "
     )
 }

@@ -93,7 +93,7 @@ pub fn forwarding_table() -> HostTable {
 
 fn host_script() -> String {
     let port = |protocol, number| Port { protocol, number };
-    let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 53)];
+    let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 514)];
     let dedicated = DedicatedPort {
         address: FLOATING_IP,
         placeholder: PLACEHOLDER,
