@@ -1,5 +1,9 @@
 //! Tests that traffic on an encrypted network cannot be read on the wire, even while keys are replaced or the
-//! agent is killed. Also prints the speed of the encrypted network compared with a plain network.
+//! agent is killed, and that it survives a change of a node's address. Also prints the speed of the encrypted
+//! network compared with a plain network.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -65,9 +69,8 @@ fn replace_keys(fixture: &Fixture) -> Result<()> {
     exchange_keys(fixture)
 }
 
-pub fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
-    let one = fixture.cluster.node(1);
-    let two = fixture.cluster.node(2);
+/// Creates the encrypted network on both nodes.
+fn create_network(fixture: &Fixture) -> Result<()> {
     exchange_keys(fixture)?;
     ENCRYPTED_NETWORK
         .iter()
@@ -75,14 +78,56 @@ pub fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
     fixture.request(ATTACHMENT)?;
     fixture.request_other("attachment receiver closed 10.0.3.20/24")?;
     fixture.request("create-local closed")?;
-    fixture.request_other("create-local closed")?;
+    fixture.request_other("create-local closed").map(drop)
+}
+
+/// Waits until `sender` gets a response from `receiver`, and returns how long that took.
+fn wait_for_response(fixture: &Fixture) -> Result<Duration> {
+    let ((), took) = until("a response through the tunnel", DEFAULT_TIMEOUT, || {
+        let replies = inside(fixture.node(), "sender", &format!("skep-testbox get {URL}"))?;
+        client::replies(&replies)?[0].server_info().map(|_| Some(()))
+    })?;
+    Ok(took)
+}
+
+pub fn encrypted_network_follows_a_new_address(fixture: &Fixture) -> Result<()> {
+    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    create_network(fixture)?;
+    start(one, "closed", "10.0.3.10", "sender", &[])?;
+    start(two, "closed", "10.0.3.20", "receiver", &[])?;
+    wait_for_response(fixture)?;
+    let move_to = |address: Ipv4Addr| {
+        let [first, second] = peers(fixture)?;
+        let first = first.replace(&one.address().to_string(), &address.to_string());
+        let items = [&ENCRYPTED_NETWORK[..], &[ATTACHMENT, &first, &second]].concat();
+        fixture.restart_at(address, &items)?;
+        fixture.request_other(&first)?;
+        // A tunnel that stayed on an address that still exists would pass the traffic, too.
+        until("the tunnel has the new address", DEFAULT_TIMEOUT, || {
+            let sockets = fixture.sh("ss -uln sport = :7947 or sport = :7948")?;
+            let is_bound = sockets.contains(&format!("{address}:"));
+            Ok((is_bound || is_in_kernel(one)?.1).then_some(()))
+        })?;
+        wait_for_response(fixture)
+    };
+    // The temporary address is the one that goes away, so the node keeps its routes.
+    let temporary = Ipv4Addr::new(192, 168, 50, 61);
+    fixture.sh(&format!("ip address add {temporary}/24 dev eth0"))?;
+    let moved = move_to(temporary);
+    fixture.sh(&format!("ip address del {temporary}/24 dev eth0"))?;
+    move_to(one.address())?;
+    moved?;
+    remove_containers(fixture, "closed", ["sender", "receiver"])
+}
+
+pub fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
+    create_network(fixture)?;
     let listener = Sniffer::start(&fixture.cluster)?;
     start(one, "closed", "10.0.3.10", "sender", LOAD_OPTIONS)?;
     start(two, "closed", "10.0.3.20", "receiver", LOAD_OPTIONS)?;
-    let ((), took) = until("a response through the tunnel", DEFAULT_TIMEOUT, || {
-        let replies = inside(one, "sender", &format!("skep-testbox get {URL}"))?;
-        client::replies(&replies)?[0].server_info().map(|_| Some(()))
-    })?;
+    let took = wait_for_response(fixture)?;
     let (in_kernel, has_kernel) = is_in_kernel(one)?;
     ensure!(
         in_kernel == has_kernel,

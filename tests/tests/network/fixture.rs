@@ -2,6 +2,7 @@
 //! defines their initial networks and addresses, and the commands that tests send to them.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -51,8 +52,16 @@ impl Fixture {
         println!("{}", cluster.summary());
         cluster.node(1).exec(&["nft", OLD_RULES])?.ok()?;
         let fixture = Self {
-            alone: Mutex::new(NetworkProcess::start(cluster.node(1), &[])?),
-            other: Mutex::new(NetworkProcess::start(cluster.node(2), &[])?),
+            alone: Mutex::new(NetworkProcess::start(
+                cluster.node(1),
+                cluster.node(1).address(),
+                &[],
+            )?),
+            other: Mutex::new(NetworkProcess::start(
+                cluster.node(2),
+                cluster.node(2).address(),
+                &[],
+            )?),
             cluster,
         };
         for line in ITEMS {
@@ -71,10 +80,15 @@ impl Fixture {
 
     /// Kills node 1's network and starts it again, as after a crash. It knows [`ITEMS`] and these.
     pub fn restart(&self, more: &[&str]) -> Result<()> {
+        self.restart_at(self.node().address(), more)
+    }
+
+    /// As [`Self::restart`], with this data path address.
+    pub fn restart_at(&self, address: Ipv4Addr, more: &[&str]) -> Result<()> {
         let mut alone = self.alone.lock();
         self.sh(&format!("kill -9 {}", alone.pid))?;
         alone.child.wait()?;
-        *alone = NetworkProcess::start(self.node(), &[&ITEMS[..], more].concat())?;
+        *alone = NetworkProcess::start(self.node(), address, &[&ITEMS[..], more].concat())?;
         Ok(())
     }
 
@@ -131,9 +145,9 @@ pub fn inside(node: &Node, container: &str, line: &str) -> Result<Output> {
 }
 
 impl NetworkProcess {
-    fn start(node: &Node, known: &[&str]) -> Result<Self> {
+    fn start(node: &Node, address: Ipv4Addr, known: &[&str]) -> Result<Self> {
         let mut command = node.space()?.command(std::env::current_exe()?);
-        command.args(["alone", &node.number().to_string(), &node.address().to_string()]);
+        command.args(["alone", &node.number().to_string(), &address.to_string()]);
         command.args(known);
         if node.number() == 1 {
             ensure!(

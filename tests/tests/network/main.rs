@@ -80,6 +80,10 @@ fn main() -> ExitCode {
                 "encrypted_network_leaks_no_cleartext",
                 encrypted_network_leaks_no_cleartext,
             ),
+            slow(
+                "encrypted_network_follows_a_new_address",
+                encrypted::encrypted_network_follows_a_new_address,
+            ),
             gate(
                 "published_ports_respond_on_every_node",
                 published_ports_respond_on_every_node,

@@ -1,5 +1,5 @@
 //! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can
-//! also kill the device's process. See `kernel.rs` for kernel devices.
+//! also inspect and kill the device's process. See `kernel.rs` for kernel devices.
 
 use std::io;
 use std::path::Path;
@@ -45,11 +45,26 @@ pub async fn kill_process(socket: &Path) -> io::Result<()> {
         }
         connected => connected?,
     };
-    let pid = stream.peer_cred()?.pid().ok_or(io::ErrorKind::NotFound)?;
-    match kill(Pid::from_raw(pid), Signal::SIGKILL) {
+    match kill(peer_pid(&stream)?, Signal::SIGKILL) {
         Err(error) if error != Errno::ESRCH => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Returns the command line of the process that listens on the socket.
+///
+/// # Errors
+/// Fails if no process listens on the socket, or if the process cannot be identified.
+pub async fn process_arguments(socket: &Path) -> io::Result<Vec<String>> {
+    let pid = peer_pid(&UnixStream::connect(socket).await?)?;
+    let line = std::fs::read(format!("/proc/{pid}/cmdline"))?;
+    let line = String::from_utf8_lossy(&line);
+    Ok(line.split_terminator('\0').map(str::to_string).collect())
+}
+
+fn peer_pid(stream: &UnixStream) -> io::Result<Pid> {
+    let pid = stream.peer_cred()?.pid().ok_or(io::ErrorKind::NotFound)?;
+    Ok(Pid::from_raw(pid))
 }
 
 async fn send_request(socket: &Path, request: &str) -> io::Result<String> {

@@ -1,9 +1,11 @@
 //! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one
-//! `skep tunnel` process serves each device. A process that stays unresponsive is replaced.
+//! `skep tunnel` process serves each device. A process is replaced if it stays unresponsive, or if it
+//! is bound to an address that the node had before.
 //!
 //! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's
 //! namespace.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -69,6 +71,8 @@ enum Backend {
     },
     Userspace {
         last_responses: LastResponses,
+        /// The slots whose process is known to have the node's address. An earlier agent may have started it.
+        checked_slots: BTreeSet<u32>,
         died: Arc<Notify>,
     },
 }
@@ -102,6 +106,7 @@ impl Devices {
         } else {
             Backend::Userspace {
                 last_responses: LastResponses::new(),
+                checked_slots: BTreeSet::new(),
                 died: Arc::default(),
             }
         };
@@ -129,7 +134,7 @@ impl Devices {
         }
     }
 
-    /// Returns the state of the WireGuard device in this slot, or `None` if there is no device.
+    /// Returns the state of the WireGuard device in this slot, or `None` if there is no usable device.
     ///
     /// # Errors
     /// When the device does not respond.
@@ -139,10 +144,21 @@ impl Devices {
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
                 status => status.map(Some).map_err(TunnelError::Kernel),
             },
-            Backend::Userspace { last_responses, .. } => {
-                match control_socket::get(&socket_path(&self.context.run_dir, slot)).await {
+            Backend::Userspace {
+                last_responses,
+                checked_slots,
+                ..
+            } => {
+                let socket = socket_path(&self.context.run_dir, slot);
+                match control_socket::get(&socket).await {
                     Ok(status) => {
                         last_responses.record(slot);
+                        if !checked_slots.contains(&slot)
+                            && !is_bound_to(&socket, self.context.address).await?
+                        {
+                            return Ok(None);
+                        }
+                        checked_slots.insert(slot);
                         Ok(Some(status))
                     }
                     Err(error) if is_gone(&error) || last_responses.is_overdue(slot) => Ok(None),
@@ -188,7 +204,9 @@ impl Devices {
                 let status = self.context.namespace.run(|| kernel::get(&device_name(slot)))?;
                 status.map_err(TunnelError::Kernel)
             }
-            Backend::Userspace { last_responses, died } => {
+            Backend::Userspace {
+                last_responses, died, ..
+            } => {
                 let status = start_process(&self.context, slot, deadline, died.clone()).await?;
                 last_responses.record(slot);
                 Ok(status)
@@ -240,7 +258,7 @@ async fn start_process(
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")
-        .args(["--address", &context.address.to_string()])
+        .args(address_arguments(context.address))
         .arg("--control")
         .arg(&socket)
         .envs(logging::env_var())
@@ -263,6 +281,19 @@ async fn start_process(
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+fn address_arguments(address: IpAddr) -> [String; 2] {
+    ["--address".to_string(), address.to_string()]
+}
+
+/// Whether the `skep tunnel` process behind this control socket was started with `address`.
+async fn is_bound_to(socket: &Path, address: IpAddr) -> Result<bool, TunnelError> {
+    let arguments = control_socket::process_arguments(socket).await;
+    let arguments = arguments.map_err(TunnelError::Control)?;
+    Ok(arguments
+        .windows(2)
+        .any(|pair| *pair == address_arguments(address)))
 }
 
 /// Whether the error says that no process listens on the socket.
