@@ -2,9 +2,10 @@
 //! covers the ports of fragmented packets. `flow_state.rs` has the idle timeouts, and
 //! `ebpf/loader/src/core/table_sizes.rs` decides how many flows fit.
 //!
-//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact,
-//! has no collisions, and does not depend on the list of tasks. The same key can be built from a reply,
-//! because the task's entry in `ENDPOINTS` contains the VIP of the task's service.
+//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key does not
+//! depend on the list of tasks. The same key can be built from a reply, because the task's entry in
+//! `ENDPOINTS` contains the VIP of the task's service. The key has a substitute client port if the client
+//! also dials the task's own address (`ebpf/programs/src/bin/datapath/port_collisions.rs`).
 //!
 //! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry
 //! only that tuple. The key thus contains the task's address, which a packet from the client does not have.
@@ -69,6 +70,12 @@ pub const FLOW_FLOATING_IP: u8 = 2;
 /// `FlowValue::flags`, for a [`FLOW_POLICY`] flow: the connection was opened by the end in `FlowKey::server`,
 /// not by the end in `FlowKey::client`.
 pub const FLOW_REVERSED: u8 = 4;
+/// `FlowValue::flags`, for a [`FLOW_VIP`] flow of TCP: the client already has a connection from this port to
+/// the task's own address.
+pub const FLOW_COLLIDED: u8 = 8;
+/// `FlowValue::flags`, for a [`FLOW_VIP`] flow of UDP: the client's last datagram from this port went to the
+/// task's own address, so replies are not translated.
+pub const FLOW_BYPASSED: u8 = 16;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -84,7 +91,7 @@ pub struct FlowValue {
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
-    /// A combination of [`FLOW_DSR`], [`FLOW_FLOATING_IP`] and [`FLOW_REVERSED`].
+    /// A combination of flags such as [`FLOW_DSR`].
     pub flags: u8,
     /// The entry node of the client's last packet.
     pub return_node: u32,

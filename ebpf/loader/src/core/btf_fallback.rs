@@ -111,8 +111,8 @@ mod tests {
         let mut names = globals(&adapted);
         names.sort_unstable();
         names.dedup();
-        let expected = "allows_by_name allows_egress at_task check check_untracked count evaluate evaluate_ingress \
-                        has_port last_eviction load_workloads rank search store visit";
+        let expected = "allows_by_name allows_egress at_task check check_direct check_untracked count evaluate \
+                        evaluate_ingress has_port last_eviction load_workloads rank search store visit";
         assert_eq!(names.join(" "), expected);
         assert_eq!(without_global_contexts(&OBJECT[..100]), None);
     }

@@ -28,6 +28,7 @@ mod overlay_traffic;
 mod packets;
 mod path_mtu;
 mod policy;
+mod port_collisions;
 mod port_forwarding;
 mod program_reuse;
 mod reference;

@@ -410,7 +410,11 @@ impl Reference {
                 Some(service.backends.iter().copied().map(v4).collect::<Vec<_>>())
             };
             if backends(packet.destination).is_none() {
-                return self.to_endpoint(vni, packet.destination, packet, segment, mtu);
+                let mut allowed = self.to_endpoint(vni, packet.destination, packet, segment, mtu);
+                if !packet.can_be_translated() && self.may_get_substitute_port(&packet.flow) {
+                    allowed.extend(drop(DropReason::RewriteFailed));
+                }
+                return allowed;
             }
             // An error may go to one service and be about a flow to another.
             let backends = backends(packet.flow.destination).unwrap_or_default();
@@ -430,6 +434,12 @@ impl Reference {
             return drop(DropReason::ControlPort);
         }
         vec![Verdict::Pass]
+    }
+
+    /// Whether a connection to a task's own address may collide with a connection to a VIP.
+    fn may_get_substitute_port(&self, flow: &Flow) -> bool {
+        let mut vips = self.tables.services.iter().map(|service| v4(service.vip));
+        flow.protocol == TCP && vips.any(|destination| self.opened.contains(&Flow { destination, ..*flow }))
     }
 
     fn to_endpoint(&self, vni: u32, to: Ipv4Addr, packet: &Packet, segment: u32, mtu: u32) -> Allowed {

@@ -16,8 +16,7 @@ use crate::netns::NetNs;
 use crate::traffic_generator::{Load, LossReport, Route, capacity, serve};
 use crate::workloads::*;
 
-/// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls
-/// from the same client port would be one flow to the task.
+/// The ports for calls through a VIP or a published port, and for direct calls.
 const SERVICE: u16 = 7;
 const DIRECT: u16 = 8;
 const HERE: u16 = 7001;

@@ -22,7 +22,7 @@ use crate::maps::{
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
-use crate::{arp, flows, gwbridge, mesh, policy, router_containers, transmit, vip};
+use crate::{arp, flows, gwbridge, mesh, policy, port_collisions, router_containers, transmit, vip};
 
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Verdict = Verdict::drop(DropReason::SpoofedAddress);
@@ -278,9 +278,17 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, destination_be)) }) else {
         return Verdict::drop(DropReason::NoSuchEndpoint);
     };
-    if endpoint.kind == ENDPOINT_VIP {
-        let backends = endpoint.backends;
-        return vip::forward(skb, scratch, backends);
+    let verdict = if endpoint.kind == ENDPOINT_VIP {
+        vip::select_task(skb, scratch, endpoint.backends)
+    } else if !A::of(&endpoint.vip).is_none() && port_collisions::may_collide(&scratch.packet.headers) {
+        port_collisions::check_direct(scratch)
+    } else {
+        Verdict::PASS
+    };
+    match verdict {
+        Verdict::PASS => {}
+        Verdict::UNDECIDED => return vip::deliver_translated(skb, scratch),
+        verdict => return verdict,
     }
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;

@@ -190,8 +190,8 @@ fn adopt(key: &FlowKey) -> u32 {
     1
 }
 
-/// Returns 1 if no flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, because the old
-/// flows may use such ports. This is a separate function, because the caller's stack is full.
+/// Returns 1 if no mesh flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, because the
+/// old flows may use such ports. This is a separate function, because the caller's stack is full.
 #[inline(never)]
 pub fn have_own_ports() -> u32 {
     u32::from(migrating() == 0 && NO_PORT_SNAT.get(0).is_some_and(|value| *value != 0))
@@ -206,7 +206,8 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
     packet.value.last_seen_s = packet.now_s;
     packet.value.pad = 0;
     packet.value.sequence = 0;
-    if packet.value.client_port_be != 0
+    if kind == FLOW_MESH
+        && packet.value.client_port_be != 0
         && let Some(own_ports) = NO_PORT_SNAT.get_ptr_mut(0)
     {
         // SAFETY: one number that any CPU may write.

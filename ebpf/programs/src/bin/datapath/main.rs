@@ -31,6 +31,7 @@ mod neighbour;
 mod overlay;
 mod policy;
 mod policy_rules;
+mod port_collisions;
 mod reject;
 mod router_containers;
 mod scratch;

@@ -152,6 +152,7 @@ pub struct MeshScratch {
 pub struct Selection {
     /// The client port that the flow has at the task that was last checked, in network order. If that task
     /// does not have the flow, this is a client port that a new flow can use there, or [`NO_PORT`].
+    /// `port_collisions.rs` keeps its free port here, too.
     pub checked_port: u32,
     /// The index of the selected task, and the value of `checked_port` for that task.
     pub task: u32,

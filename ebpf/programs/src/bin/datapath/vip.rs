@@ -1,12 +1,12 @@
 //! Load-balances connections from containers to a service's virtual IP (VIP). Each connection stays with one
 //! task. If the service has no task, the client is refused. This file also translates the replies, and lets a
-//! task call its own service.
+//! task call its own service. `port_collisions.rs` handles clients that also dial a task's own address.
 
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, FlowKey,
-    MARK_GONE, MARK_SILENT, POLICY_OVERLAY, RST,
+    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_BYPASSED,
+    FLOW_VIP, FlowKey, MARK_GONE, MARK_SILENT, POLICY_OVERLAY, RST, SEEN,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -16,6 +16,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
+use crate::port_collisions::{self, Search};
 use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
@@ -25,19 +26,11 @@ use crate::{flows, policy, reject};
 /// agent is down.
 const MAX_ATTEMPTS: u32 = 8;
 
-/// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
-#[inline(always)]
-pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
-    match select_task(skb, scratch, backends) {
-        Verdict::UNDECIDED => deliver_translated(skb, scratch),
-        verdict => verdict,
-    }
-}
-
 global! {
-    /// Sets `scratch.packet.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is
+    /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends. Sets
+    /// `scratch.packet.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is
     /// dropped.
-    fn select_task(skb, scratch, backends: u32) -> Verdict = find_or_create_flow
+    pub fn select_task(skb, scratch, backends: u32) -> Verdict = find_or_create_flow
 }
 
 #[inline(always)]
@@ -66,56 +59,62 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
         tuple.destination_be,
         tuple.destination_port_be,
     );
-    let opens = scratch.packet.headers.opens();
-    match flows::find(&scratch.packet.key, FLOW_VIP) {
+    let search =
+        if scratch.packet.headers.protocol == TCP && port_collisions::is_marked(&scratch.packet.headers) {
+            port_collisions::search(scratch)
+        } else {
+            Search::Found
+        };
+    let packet = &mut scratch.packet;
+    let opens = packet.headers.opens();
+    let found = match search {
+        Search::Found => flows::find(&packet.key, FLOW_VIP),
+        Search::Free => None,
+        Search::InUse => return Verdict::refuse(DropReason::FlowCollision),
+    };
+    match found {
         // Treat the flow as unknown if it has no task. The function `reverse` clears the task to disable a
         // flow.
         Some(found)
             if !found.value.task.is_none()
                 && !(opens
                     && (is_closed(found.value)
-                        || !is_serving(
-                            &scratch.network,
-                            &scratch.packet.headers,
-                            A::of(&found.value.task),
-                        ))) =>
+                        || !is_serving(&scratch.network, &packet.headers, A::of(&found.value.task)))) =>
         {
+            if found.value.flags == FLOW_BYPASSED {
+                found.value.flags = 0;
+            }
             let task_be = A::of(&found.value.task);
-            flows::touch_forward(&scratch.packet, found);
-            set_forward(&mut scratch.packet.to, &scratch.packet.headers, task_be);
+            flows::touch_forward(packet, found);
+            set_forward(packet, task_be);
         }
         _ if !opens => return Verdict::refuse(DropReason::UnknownFlow),
-        _ => match pick(&mut scratch.packet, &scratch.network, backends) {
+        _ => match pick(packet, &scratch.network, backends) {
             task_be if task_be.is_none() => return Verdict::refuse(DropReason::NoBackend),
             task_be => {
-                scratch.packet.value.dialed = tuple.destination_be.address();
-                scratch.packet.value.dialed_port_be = tuple.destination_port_be;
-                scratch.packet.value.task = task_be.address();
-                scratch.packet.value.task_port_be = tuple.destination_port_be;
-                scratch.packet.value.origin = 0;
-                scratch.packet.value.flags = 0;
-                scratch.packet.value.return_node = 0;
-                scratch.packet.value.client_port_be = 0;
-                if !flows::create(&mut scratch.packet, FLOW_VIP) {
+                packet.value.task = task_be.address();
+                if !port_collisions::create_flow(packet) {
                     return Verdict::refuse(DropReason::FlowTableFull);
                 }
-                set_forward(&mut scratch.packet.to, &scratch.packet.headers, task_be);
+                set_forward(packet, task_be);
             }
         },
     }
     Verdict::UNDECIDED
 }
 
-/// Sets the task as the destination. If a task calls itself through its VIP, the VIP becomes the source.
+/// Sets the task as the destination, and the flow's client port as the source port. If a task calls itself
+/// through its VIP, the VIP becomes the source.
 #[inline(always)]
-fn set_forward<A: Family>(to: &mut Tuple<A>, headers: &Headers<A>, task_be: A) {
-    let from = headers.tuple;
-    *to = Tuple {
+fn set_forward<A: Family>(packet: &mut PacketScratch<A>, task_be: A) {
+    let from = packet.headers.tuple;
+    packet.to = Tuple {
         source_be: if task_be == from.source_be {
             from.destination_be
         } else {
             from.source_be
         },
+        source_port_be: packet.key.client_port_be,
         destination_be: task_be,
         ..from
     };
@@ -139,12 +138,13 @@ fn hairpin_reply<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScra
     if A::of(&found.value.task) != from.source_be {
         return false;
     }
-    flows::touch_reverse(packet, found);
     packet.to = Tuple {
         source_be: from.destination_be,
         destination_be: from.source_be,
+        destination_port_be: flows::client_port(found.value, from.destination_port_be),
         ..from
     };
+    flows::touch_reverse(packet, found);
     true
 }
 
@@ -163,7 +163,13 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
     let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
-    if A::of(&found.value.task) != from.source_be {
+    if A::of(&found.value.task) != from.source_be || found.value.flags == FLOW_BYPASSED {
+        return false;
+    }
+    if found.value.reverse & SEEN == 0
+        && packet.headers.protocol == TCP
+        && port_collisions::is_for_direct_connection(&packet.headers, found.value)
+    {
         return false;
     }
     packet.read_clock();
@@ -174,11 +180,12 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
         found.value.task = Address::default();
         return false;
     }
-    flows::touch_reverse(packet, found);
     packet.to = Tuple {
-        source_be: vip_be,
+        source_be: A::of(&found.value.dialed),
+        destination_port_be: flows::client_port(found.value, from.destination_port_be),
         ..from
     };
+    flows::touch_reverse(packet, found);
     true
 }
 
@@ -251,7 +258,7 @@ fn end(key: &FlowKey) {
 
 /// Rewrites the packet to `scratch.packet.to`, and sends it.
 #[inline(never)]
-fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
+pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let task_be = scratch.packet.to.destination_be;
     let Some(endpoint) = endpoint(&scratch.network, task_be) else {
         return Verdict::refuse(DropReason::NoSuchEndpoint);
@@ -264,7 +271,11 @@ fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Ver
         return Verdict::refuse(DropReason::DeadNode);
     }
     if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.sender.policy & POLICY_OVERLAY != 0 {
+        // Replies are checked before their translation, so policy must see a substitute port here, too.
+        let client_port_be = scratch.packet.headers.tuple.source_port_be;
+        scratch.packet.headers.tuple.source_port_be = scratch.packet.to.source_port_be;
         let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), true);
+        scratch.packet.headers.tuple.source_port_be = client_port_be;
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
