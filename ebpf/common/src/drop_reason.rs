@@ -79,7 +79,7 @@ drop_reasons! {
     SpoofedNeighbour = 50, "IPv6 neighbour discovery for an address that is not the container's";
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an unknown address";
     RouterAdvertisement = 52, "IPv6 router advertisement or redirect from a container";
-    NoIpv6Route = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
+    NoIpv6Route = 53, "IPv6 from a container that the host cannot route";
     /// The packet is for a container's own address, but comes from outside the container's network. If the
     /// packet were not dropped, the node's stack would deliver it, because the node has a route to every
     /// local container.

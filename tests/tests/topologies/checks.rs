@@ -130,8 +130,8 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             if host == "127.0.0.1" {
                 continue;
             }
-            // Tasks cannot dial their own node by IPv6, so they use their default gateway: see
-            // docs/guides/ipv6.md.
+            // Tasks cannot dial the routing mesh on their own node by IPv6, so they use their default
+            // gateway: see docs/guides/ipv6.md.
             let host = match fixture.topology.is_ipv6() {
                 true => "$(busybox ip -4 route | busybox awk '/^default/ { print $3 }')",
                 false => &host,

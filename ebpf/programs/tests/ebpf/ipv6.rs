@@ -138,6 +138,47 @@ fn every_datagram_arrives_whatever_its_flow_label() {
 }
 
 #[test]
+fn a_container_reaches_its_host_except_the_control_port() {
+    let mut lab = application();
+    lab.enable_ipv6();
+    lab.sync();
+    let (host, client) = (&lab.nodes[0].space, &lab.containers[0].space);
+    for port in [80, 2377] {
+        serve(host, port, "host");
+    }
+    client.ip("-6 route add default via fd00:1::1");
+    // The host could not respond yet.
+    assert_refused(client, node_address_v6(1), 80);
+
+    // The agent does the same for each container with an IPv6 address.
+    let veth = format!(
+        "v{}x0",
+        lab.containers[0].endpoints[0].local.expect("local").container
+    );
+    for (name, value) in [
+        ("all/forwarding".to_string(), "1"),
+        (format!("{veth}/disable_ipv6"), "0"),
+    ] {
+        let path = format!("/proc/sys/net/ipv6/conf/{name}");
+        host.run(|| std::fs::write(&path, value)).expect(&path);
+    }
+    host.ip(&format!(
+        "neighbour add fd00:1::a lladdr 02:42:0a:00:01:0a dev {veth}"
+    ));
+    host.ip(&format!("route add fd00:1::a/128 dev {veth}"));
+    assert_eq!(
+        fetch(client, node_address_v6(1), 80).expect("the host"),
+        "host fd00:1::a"
+    );
+    assert_refused(client, node_address_v6(1), 2377);
+    assert_refused(
+        client,
+        "2001:db8:98::1".parse::<Ipv6Addr>().expect("an address"),
+        80,
+    );
+}
+
+#[test]
 fn vip_reaches_all_tasks_and_rejects_without_backends() {
     let lab = application();
     for at in [1, 2] {

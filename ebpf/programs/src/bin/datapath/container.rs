@@ -5,7 +5,7 @@
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, POLICY_OVERLAY, SourceKey,
+    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, POLICY_OVERLAY, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -14,10 +14,11 @@ use skep_ebpf_programs::policy_decision::LocalEnds;
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
+use crate::global_functions::global;
 use crate::headers::{read_headers, translate};
 use crate::maps::{
-    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, SOURCES, control_port_be,
-    data_port_be, probe_port_be, resolver_be,
+    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, OWN_ADDRESSES, SOURCES,
+    control_port_be, data_port_be, probe_port_be, resolver_be,
 };
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
@@ -226,9 +227,11 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return Verdict::refuse(DropReason::OtherNetwork);
     }
-    // `ifindex` is 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse the
-    // packet, so that the client falls back to IPv4 at once.
-    if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.network.gateway_be) {
+    // `ifindex` is also 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse
+    // such a packet, so that the client falls back to IPv4 at once.
+    if A::KEY_BIT != 0
+        && (destination_be == scratch.network.gateway_be || ifindex == 0 && reaches_host(skb, scratch) == 0)
+    {
         return Verdict::refuse(DropReason::NoIpv6Route);
     }
     if scratch.sender.policy != 0 {
@@ -242,6 +245,22 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return gwbridge::to_host(skb, scratch);
     }
     Verdict::PASS
+}
+
+global! {
+    /// Returns 1 if the packet is for the host, and the host has a route for its reply. Floating IPs do not
+    /// count, because they move to other nodes while connections are open.
+    fn reaches_host(skb, scratch) -> u32 = has_route_from_host
+}
+
+#[inline(always)]
+fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
+    let headers = &scratch.packet.headers;
+    let own = unsafe { OWN_ADDRESSES.get(headers.destination_be.address()) };
+    u32::from(
+        own.is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
+            && transmit::route(skb, headers.destination_be, headers.source_be) != 0,
+    )
 }
 
 #[inline(always)]
@@ -268,7 +287,10 @@ fn is_for_control<A: Family>(headers: &Headers<A>) -> bool {
 #[inline(always)]
 fn is_node<A: Family>(address_be: A) -> bool {
     let address = address_be.address();
-    unsafe { LOCAL_ADDRESSES.get(address) }.is_some() || unsafe { NODE_ADDRESSES.get(address) }.is_some()
+    unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
+        || unsafe { NODE_ADDRESSES.get(address) }.is_some()
+        // `LOCAL_ADDRESSES` may lack the IPv6 addresses.
+        || A::KEY_BIT != 0 && unsafe { OWN_ADDRESSES.get(address) }.is_some()
 }
 
 /// Sends the packet to another address in the same network.
