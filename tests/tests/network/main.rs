@@ -294,17 +294,17 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
 }
 
 fn traffic_passes_dockers_forward_policy(fixture: &Fixture) -> Result<()> {
-    let rules = || fixture.sh("iptables -S DOCKER-USER");
+    let rules = || fixture.sh("iptables -S FORWARD");
     until("our rules", DEFAULT_TIMEOUT, || {
         Ok(rules()?.contains("-i skep+").then_some(()))
     })?;
-    fixture.sh("iptables -F DOCKER-USER && nft delete table inet skep")?;
+    fixture.sh("iptables -S FORWARD | sed -n '/skep+/s/^-A/-D/p' | xargs -L 1 iptables")?;
+    fixture.sh("nft delete table inet skep")?;
     until("our rules again", DEFAULT_TIMEOUT, || {
-        let there = rules()?.contains("-i skep+") && fixture.sh("nft list tables")?.contains("inet skep");
+        let there =
+            rules()?.matches("skep+").count() == 2 && fixture.sh("nft list tables")?.contains("inet skep");
         Ok(there.then_some(()))
     })?;
-    let count = rules()?.matches("skep+").count();
-    ensure!(count == 2, "{count} rules");
     Ok(())
 }
 
@@ -328,25 +328,19 @@ fn containers_have_egress_and_dns(fixture: &Fixture) -> Result<()> {
 fn traffic_passes_firewall_without_dockers_chain(fixture: &Fixture) -> Result<()> {
     fixture.request("create-local app")?;
     fixture.run("app", "10.0.1.10", "first")?;
-    let own = |chain: &str| {
-        Ok::<_, anyhow::Error>(
-            fixture
-                .sh(&format!("iptables -S {chain}"))?
-                .matches("skep+")
-                .count(),
-        )
-    };
-    fixture.sh("iptables -D FORWARD -j DOCKER-USER")?;
-    until("our rules in FORWARD", DEFAULT_TIMEOUT, || {
-        Ok((own("FORWARD")? == 2).then_some(()))
+    let ping = || inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1");
+    let deny = "FORWARD -d 203.0.113.1 -j REJECT";
+    fixture.sh(&format!("iptables -D FORWARD -j DOCKER-USER; iptables -A {deny}"))?;
+    until("our rules after the administrator's", DEFAULT_TIMEOUT, || {
+        let last = fixture.sh("iptables -S FORWARD | tail -n 2")?;
+        Ok((last.matches("skep+").count() == 2).then_some(()))
     })?;
-    inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
+    ensure!(!ping()?.success(), "the administrator's rule does not apply");
+    fixture.sh(&format!("iptables -D {deny}"))?;
+    ping()?.ok()?;
     // Docker is back.
     fixture.sh("iptables -I FORWARD -j DOCKER-USER")?;
-    until("our rules in DOCKER-USER alone", DEFAULT_TIMEOUT, || {
-        Ok(((own("FORWARD")?, own("DOCKER-USER")?) == (0, 2)).then_some(()))
-    })?;
-    inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
+    ping()?.ok()?;
     fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
@@ -481,7 +475,7 @@ fn dns_cleanup_tolerates_unmounted_namespace(_: &Fixture) -> Result<()> {
 fn leaving_removes_everything(fixture: &Fixture) -> Result<()> {
     fixture.request("create-local app")?;
     fixture.request("stop remove")?;
-    let left = fixture.sh("ip -o link; nft list tables; iptables -S DOCKER-USER")?;
+    let left = fixture.sh("ip -o link; nft list tables; iptables -S")?;
     ensure!(!left.contains("skep"), "{left}");
     let networks = fixture
         .node()

@@ -34,7 +34,7 @@ const FAULTS: &[&str] = &[
     "ip neighbour flush nud permanent
     for file in /proc/sys/net/ipv4/conf/skep*/forwarding /proc/sys/net/ipv4/conf/skep0/route_localnet; do echo 0 >$file; done
     for link in eth0 skep1 skep-vx; do tc qdisc delete dev $link clsact; done
-    iptables -F DOCKER-USER
+    iptables -S FORWARD | sed -n '/skep+/s/^-A/-D/p' | xargs -L 1 iptables
     nft delete table inet skep",
 ];
 

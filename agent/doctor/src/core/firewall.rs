@@ -195,7 +195,7 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports
+/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's routing mesh
 /// bypass this chain.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     let blocks = |saved: &str, rule: &str| {
@@ -217,7 +217,7 @@ fn check_docker_user(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let text = format!(
-        "rules in {DOCKER_USER} close published ports in Docker and Swarm, but not in Skep, so a database may be open now: {}",
+        "rules in {DOCKER_USER} close published ports in Docker and Swarm, but not in Skep's routing mesh, so a database may be open now: {}",
         rules.join("; ")
     );
     let remedy = "restrict access to a service: docker service update --label-add skep.ingress.allow=10.0.0.0/8 SERVICE";

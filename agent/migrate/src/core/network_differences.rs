@@ -108,16 +108,26 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
 fn host_differences(host: &HostRules) -> Vec<String> {
     let subnets = gwbridge_subnets(&host.v4.routes);
     let filters = host.v4.filters.iter().flat_map(|saved| saved.lines());
-    let forwarding = filters.filter(|rule| rule.starts_with("-A DOCKER-USER "));
+    let mut forwarding: Vec<&str> = filters
+        .filter(|rule| rule.starts_with("-A DOCKER-USER "))
+        .collect();
+    // An exception matters only if another rule may block.
+    if forwarding
+        .iter()
+        .all(|rule| rule.ends_with("-j ACCEPT") || rule.ends_with("-j RETURN"))
+    {
+        forwarding.clear();
+    }
     let nat = host
         .nat
         .lines()
         .filter(|rule| rule.starts_with("-A POSTROUTING ") && rule.contains("-j SNAT"));
     let rules = forwarding
+        .into_iter()
         .chain(nat)
-        .filter(|rule| matches_outgoing(rule, &subnets));
+        .filter(|rule| names_gwbridge(rule, &subnets));
     let mut notes: Vec<String> = rules
-        .map(|rule| format!("outgoing connections will come from interfaces skep+ and overlay addresses, and no longer match: {rule}"))
+        .map(|rule| format!("tasks will use interfaces skep+ and overlay addresses instead of {GATEWAY_BRIDGE}, so adapt this rule: {rule}"))
         .collect();
     for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
         if host.dockerd_flags.contains(flag) {
@@ -144,21 +154,18 @@ fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
         .collect()
 }
 
-/// Whether the rule restricts or translates packets from `docker_gwbridge`. Accept rules are ignored, because
-/// Skep accepts outgoing packets anyway.
-fn matches_outgoing(rule: &str, subnets: &[IpNet]) -> bool {
+/// Whether the rule selects packets by `docker_gwbridge` or by its addresses.
+fn names_gwbridge(rule: &str, subnets: &[IpNet]) -> bool {
     let words: Vec<&str> = rule.split_whitespace().collect();
-    let is_from_bridge = words.windows(3).any(|words| match *words {
-        ["!", ..] => false,
-        [_, "-i", interface] => interface == GATEWAY_BRIDGE,
-        [_, "-s", source] => source.parse().is_ok_and(|source: IpNet| {
+    words.windows(2).any(|words| match *words {
+        ["-i" | "-o", interface] => interface == GATEWAY_BRIDGE,
+        ["-s" | "-d", network] => network.parse().is_ok_and(|network: IpNet| {
             subnets
                 .iter()
-                .any(|subnet| subnet.contains(&source) || source.contains(subnet))
+                .any(|subnet| subnet.contains(&network) || network.contains(subnet))
         }),
         _ => false,
-    });
-    is_from_bridge && !matches!(words.last(), Some(&("ACCEPT" | "RETURN")))
+    })
 }
 
 #[cfg(test)]
@@ -194,16 +201,19 @@ mod tests {
         let mut host = HostRules::default();
         host.v4.routes = "172.18.0.0/16 dev docker_gwbridge proto kernel".into();
         host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
-        host.v4.filters = vec![
-            "-A DOCKER-USER ! -i docker_gwbridge -j DROP\n-A DOCKER-USER -s 172.16.0.0/12 -j RETURN".into(),
-        ];
+        host.v4.filters = vec!["-A DOCKER-USER -s 172.16.0.0/12 -j RETURN".into()];
         assert!(host_differences(&host).is_empty());
+        host.v4.filters.push("-A DOCKER-USER -i eth0 -j DROP".into());
+        assert_eq!(host_differences(&host).len(), 1);
+        host.v4
+            .filters
+            .push("-A DOCKER-USER ! -i docker_gwbridge -j DROP".into());
         host.v4
             .filters
             .push("-A DOCKER-USER -d 169.254.169.254/32 -i docker_gwbridge -j DROP".into());
         host.nat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7".into();
         host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
         host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
-        assert_eq!(host_differences(&host).len(), 4);
+        assert_eq!(host_differences(&host).len(), 6);
     }
 }

@@ -1,5 +1,8 @@
 //! Skep's rules in the iptables chains of other programs, such as Docker and ufw. They let Skep's packets
 //! pass. `io/iptables.rs` runs `iptables`.
+//!
+//! The rules for forwarded packets override only the host's default, never a rule of the administrator. So
+//! they are not in DOCKER-USER, where every appended rule would come after them.
 
 use crate::core::constants::RESOLVER;
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
@@ -8,7 +11,7 @@ use crate::port_forwarding::core::host::MARK_ACCEPTED;
 /// An iptables chain that Skep's packets must pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
-    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29)
+    /// The chain that Docker provides for the administrator's rules. Docker's nftables backend (Engine 29)
     /// has no such chain.
     DockerUser,
     Forward,
@@ -30,8 +33,9 @@ impl Chain {
     /// and the chain's name.
     pub fn rules(self) -> Vec<Vec<String>> {
         match self {
+            Chain::DockerUser => Vec::new(),
             // Containers may send anything, but receive only replies and DNATed connections.
-            Chain::DockerUser | Chain::Forward => vec![
+            Chain::Forward => vec![
                 accept_rule(&format!("-i {NAME_PREFIX}+"), COMMENT),
                 accept_rule(
                     &format!("-o {NAME_PREFIX}+ -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
@@ -56,15 +60,71 @@ pub fn may_block(chain: Chain, listed: &str) -> bool {
         .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
 }
 
-/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns
-/// DOCKER-USER if that chain is in use. Otherwise returns FORWARD if a rule or policy there may block
-/// packets. Such a policy may come from ufw, or from Docker before it was switched to nftables.
-pub fn chain_for_rules(forward: &str) -> Option<Chain> {
+/// Returns the chain that may block forwarded packets first, given the output of `iptables -S FORWARD`. That
+/// is DOCKER-USER if it is in use. Otherwise it is FORWARD if a rule or policy there may block packets. Such
+/// a policy may come from ufw, or from Docker before it was switched to nftables.
+pub fn first_filter(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
     if forward.lines().any(|line| line.ends_with(&jump)) {
         return Some(Chain::DockerUser);
     }
     may_block(Chain::Forward, forward).then_some(Chain::Forward)
+}
+
+/// What must happen to Skep's rules in FORWARD.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForwardChange {
+    Keep,
+    Remove,
+    /// Remove the rules that exist, and insert all rules at this rule number, which counts from 1.
+    InsertAt(usize),
+}
+
+/// Plans Skep's rules in FORWARD, given the output of `iptables -S FORWARD`.
+///
+/// The rules follow Docker's, so that every rule that restricts Docker's containers comes first. If Docker
+/// has no rules there, they follow all others. Either way, they precede the host's default (see
+/// [`is_default`]).
+pub fn plan_forward(forward: &str) -> ForwardChange {
+    let mut others = Vec::new();
+    // For each of Skep's rules, the number of other rules before it.
+    let mut positions = Vec::new();
+    for rule in forward
+        .lines()
+        .filter_map(|line| line.strip_prefix("-A FORWARD "))
+    {
+        match is_own_rule(rule) {
+            true => positions.push(others.len()),
+            false => others.push(rule),
+        }
+    }
+    let after_docker = match first_filter(forward) {
+        None if positions.is_empty() => return ForwardChange::Keep,
+        None => return ForwardChange::Remove,
+        Some(Chain::DockerUser) => others.iter().rposition(|rule| rule.contains("-j DOCKER")),
+        Some(_) => None,
+    };
+    let after_docker = after_docker.map(|last| last + 1);
+    let latest = (after_docker.unwrap_or(0)..others.len())
+        .find(|&at| is_default(others[at]))
+        .unwrap_or(others.len());
+    let earliest = after_docker.unwrap_or(latest);
+    let is_in_place = positions.len() == Chain::Forward.rules().len()
+        && positions.iter().all(|at| (earliest..=latest).contains(at));
+    match is_in_place {
+        true => ForwardChange::Keep,
+        false => ForwardChange::InsertAt(earliest + 1),
+    }
+}
+
+/// Whether a rule does the work of a policy: it refuses every packet, or it is where ufw begins to log and
+/// reject the packets that none of its rules has matched.
+fn is_default(rule: &str) -> bool {
+    let mut words = rule.split(' ');
+    words.next() == Some("-j")
+        && words.next().is_some_and(|target| {
+            matches!(target, "DROP" | "REJECT") || target.ends_with("-after-logging-forward")
+        })
 }
 
 /// Whether a line of `iptables -S` is one of [`Chain::rules`].
@@ -123,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_go_into_the_blocking_chain() {
+    fn finds_the_first_filter() {
         let own = "-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
         let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
         for (forward, chain) in [
@@ -147,7 +207,58 @@ mod tests {
             // Nothing blocks packets any more, but our rules are still there.
             (&format!("-P FORWARD ACCEPT\n{own}"), None),
         ] {
-            assert_eq!(chain_for_rules(forward), chain, "{forward}");
+            assert_eq!(first_filter(forward), chain, "{forward}");
         }
+    }
+
+    /// Plans for a chain with the policy DROP. `own` stands for Skep's two rules.
+    fn plan(rules: &[&str]) -> ForwardChange {
+        let own = Vec::from_iter(Chain::Forward.rules().iter().map(|rule| rule.join(" ")));
+        let rules = rules.iter().flat_map(|rule| match *rule {
+            "own" => own.clone(),
+            rule => vec![rule.to_string()],
+        });
+        let lines: Vec<String> = rules.map(|rule| format!("-A FORWARD {rule}")).collect();
+        plan_forward(&format!("-P FORWARD DROP\n{}", lines.join("\n")))
+    }
+
+    #[test]
+    fn rules_follow_the_administrators_and_precede_the_default() {
+        use ForwardChange::{InsertAt, Keep};
+        let (user, docker) = ("-j DOCKER-USER", "-j DOCKER-FORWARD");
+        let deny = "-d 169.254.169.254/32 -j REJECT --reject-with icmp-port-unreachable";
+        let reject = "-j REJECT --reject-with icmp-host-prohibited";
+        let cases: &[(&[&str], ForwardChange)] = &[
+            (&[user, docker], InsertAt(3)),
+            (&[deny, user, deny, docker, reject], InsertAt(5)),
+            (&[user, docker, "own", reject], Keep),
+            (&[user, docker, deny, "own"], Keep),
+            (&["own", user, docker], InsertAt(3)),
+            (&[user, docker, reject, "own"], InsertAt(3)),
+            (&[user, docker, "own", "own"], InsertAt(3)),
+            // Docker uses nftables.
+            (&[], InsertAt(1)),
+            (&["own", deny], InsertAt(2)),
+            (&[deny, reject], InsertAt(2)),
+            (&[deny, "own", reject], Keep),
+            (
+                &[
+                    "-j ufw6-before-forward",
+                    "-j ufw6-after-logging-forward",
+                    "-j ufw6-reject-forward",
+                ],
+                InsertAt(2),
+            ),
+        ];
+        for (rules, change) in cases {
+            assert_eq!(plan(rules), *change, "{rules:?}");
+        }
+    }
+
+    #[test]
+    fn open_chain_gets_no_rules() {
+        assert_eq!(plan_forward("-P FORWARD ACCEPT"), ForwardChange::Keep);
+        let left = "-P FORWARD ACCEPT\n-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
+        assert_eq!(plan_forward(left), ForwardChange::Remove);
     }
 }

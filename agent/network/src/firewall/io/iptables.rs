@@ -1,6 +1,5 @@
-//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD.
-//! `core/iptables_rules.rs` defines the rules and chooses the chain. `watcher.rs` decides how often
-//! the rules are checked.
+//! Runs `iptables` to let Skep's packets pass. `core/iptables_rules.rs` defines the rules and their position.
+//! `watcher.rs` decides how often the rules are checked.
 //!
 //! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base
 //! chain of a hook (nft(8)).
@@ -10,11 +9,13 @@ use std::process::Output;
 use std::time::Duration;
 
 use tokio::process::Command;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::core::tool_output::first_error;
 use crate::firewall::core::iptables_rules::{
-    Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
+    Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
+    may_block, plan_forward,
 };
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
@@ -23,8 +24,8 @@ const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they
-/// are not needed there. If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
+/// Keeps Skep's accept rules at their position in FORWARD, and removes them if they are not needed.
+/// If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
 /// Returns whether DOCKER-USER is in use. In that case, dockerd manages forwarding and sets a policy that
 /// blocks unwanted traffic.
 ///
@@ -69,26 +70,24 @@ pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
 }
 
 async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
+    // The watcher and the reconciler both get here. Each would insert the rules that the other is inserting.
+    static CHANGING: Mutex<()> = Mutex::const_new(());
+    let _guard = CHANGING.lock().await;
     let Some(forward) = list(tool, Chain::Forward).await? else {
         return Ok(false);
     };
-    let chain = chain_for_rules(&forward);
-    if chain != Some(Chain::Forward) && count_own_rules(&forward) > 0 {
+    let change = plan_forward(&forward);
+    if change != ForwardChange::Keep && count_own_rules(&forward) > 0 {
         remove_from(tool, Chain::Forward).await?;
     }
-    match chain {
-        Some(Chain::Forward) if count_own_rules(&forward) < Chain::Forward.rules().len() => {
-            add_to(tool, Chain::Forward).await?
+    if let ForwardChange::InsertAt(number) = change {
+        let number = number.to_string();
+        for rule in Chain::Forward.rules() {
+            let operation = "add a rule that lets containers' packets pass";
+            run_checked(tool, operation, &["-I", Chain::Forward.name(), &number], &rule).await?;
         }
-        Some(Chain::DockerUser) => {
-            let rules = list(tool, Chain::DockerUser).await?.unwrap_or_default();
-            if count_own_rules(&rules) < Chain::DockerUser.rules().len() {
-                add_to(tool, Chain::DockerUser).await?;
-            }
-        }
-        _ => {}
     }
-    Ok(chain == Some(Chain::DockerUser))
+    Ok(first_filter(&forward) == Some(Chain::DockerUser))
 }
 
 /// Removes Skep's rules from all chains.
@@ -97,7 +96,7 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
 /// When iptables refuses.
 pub async fn remove() -> Result<(), ToolError> {
     for tool in [IPV4, IPV6] {
-        for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
+        for chain in [Chain::Forward, Chain::Input, Chain::Output] {
             let listed = list(tool, chain).await?;
             if listed.is_some_and(|rules| count_own_rules(&rules) > 0) {
                 remove_from(tool, chain).await?;
@@ -114,7 +113,7 @@ pub async fn remove() -> Result<(), ToolError> {
 /// When iptables refuses.
 pub async fn add_forwarded_rule() -> Result<(), ToolError> {
     let forward = list(IPV4, Chain::Forward).await?;
-    let Some(chain) = forward.as_deref().and_then(chain_for_rules) else {
+    let Some(chain) = forward.as_deref().and_then(first_filter) else {
         return Ok(());
     };
     let listed = list(IPV4, chain).await?;
@@ -170,7 +169,7 @@ async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
 
 async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
-        if has_rule(tool, chain, &rule).await? {
+        while has_rule(tool, chain, &rule).await? {
             let operation = "remove a rule that lets containers' packets pass";
             run_checked(tool, operation, &["-D", chain.name()], &rule).await?;
         }
