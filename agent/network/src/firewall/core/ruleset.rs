@@ -82,8 +82,8 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 
 /// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
 ///
-/// - Containers reach the outside with the node's address as their source. Both directions pass through the
-///   kernel's stack.
+/// - Containers reach the outside with the node's address as their source, unless the administrator's SNAT
+///   rules choose another one. Both directions pass through the kernel's stack.
 /// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges
 ///   have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients
 ///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
@@ -169,7 +169,8 @@ table inet {TABLE} {{
 {bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
 \t}}
 \tchain skep_postrouting {{
-\t\ttype nat hook postrouting priority srcnat; policy accept;
+\t\t# Runs after the administrator's SNAT rules, because the first translation wins.
+\t\ttype nat hook postrouting priority srcnat + 100; policy accept;
 \t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" masquerade
 \t}}
 \tchain skep_to_bridge {{
