@@ -53,14 +53,15 @@ impl NetworkCleanup {
     }
 }
 
-/// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and
-/// returns them.
+/// Removes Skep's firewall tables and rules, routing rules, anycast routes and node interfaces. Continues
+/// after errors and returns them.
 pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     let mut errors: Vec<NetworkError> = Vec::new();
     errors.extend(anycast::remove().await.err().map(Into::into));
     errors.extend(nftables::remove().await.err().map(Into::into));
     errors.extend(iptables::remove().await.err().map(Into::into));
     errors.extend(firewalld::remove().await.err().map(Into::into));
+    errors.extend(driver.links().remove_routing_rules().await.err().map(Into::into));
     let links = driver.links().remove_node_links().await;
     errors.extend(links.err().map(Into::into));
     errors

@@ -5,3 +5,4 @@ pub mod netlink;
 pub(crate) mod node_interfaces;
 pub(crate) mod node_links;
 pub(crate) mod parse;
+pub(crate) mod policy_routing;

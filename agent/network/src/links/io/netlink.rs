@@ -78,8 +78,8 @@ impl Links {
         })
     }
 
-    /// Returns a counter that grows whenever a link, address or route changes. Counting stops when the
-    /// receiver is dropped.
+    /// Returns a counter that grows whenever a link, address, route or routing rule changes. Counting
+    /// stops when the receiver is dropped.
     ///
     /// # Errors
     /// When the socket cannot be opened.
@@ -155,7 +155,7 @@ impl Links {
         Ok(subnets)
     }
 
-    async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
+    pub(super) async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
         let messages = self.handle.route().get(all).execute().try_collect().await;
         messages.map_err(netlink_error("list", "routes"))
@@ -280,6 +280,8 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
         MulticastGroup::Ipv6Ifaddr,
         MulticastGroup::Ipv4Route,
         MulticastGroup::Ipv6Route,
+        MulticastGroup::Ipv4Rule,
+        MulticastGroup::Ipv6Rule,
     ];
     let (connection, _handle, messages) = new_multicast_connection(&groups).map_err(LinkError::Open)?;
     tokio::spawn(connection);

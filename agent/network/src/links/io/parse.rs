@@ -87,7 +87,7 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
         let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
         snapshot.default_routes_v6.extend(interfaces);
     }
-    if header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL) {
+    if header.table == libc::RT_TABLE_MAIN && header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL) {
         let destinations = route.attributes.iter().filter_map(|attribute| match attribute {
             RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
             _ => None,

@@ -22,7 +22,7 @@ pub enum Input {
     Timer,
     /// The driver waits for the result of this pass.
     Request,
-    /// An interface, address or route of the host has changed.
+    /// An interface, address, route or routing rule of the host has changed.
     LinkEvent,
     /// The driver has changed its endpoints.
     DriverEvent,
@@ -89,6 +89,7 @@ pub enum Step {
     MeshIpv6,
     EgressIpv6,
     Bridges,
+    PolicyRouting,
     PortForwarding,
     Bans,
     Tables,
@@ -149,6 +150,10 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Bridges, "the containers' addresses on docker_gwbridge")
         .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, NodeLinks])
         .writes(&[Gwbridge, OpenBridges]),
+    // After the steps that add routes, so that a container's routes are copied before it starts.
+    step(Step::PolicyRouting, "the routing rule for containers")
+        .reads(&[Snapshot])
+        .needs(&[Step::Interfaces]),
     step(Step::PortForwarding, "the forwarded ports of the migration")
         .reads(&[Timer, Request])
         .writes(&[ForwardedPorts]),

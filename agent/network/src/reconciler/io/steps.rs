@@ -49,6 +49,7 @@ impl NetworkReconciler {
             Step::MeshIpv6 => self.mesh_ipv6(run).await,
             Step::EgressIpv6 => self.egress_ipv6(run).await?,
             Step::Bridges => self.bridges(run).await?,
+            Step::PolicyRouting => self.policy_routing(run).await?,
             Step::PortForwarding => self.port_forwarding(run)?,
             Step::Bans => self.bans(run)?,
             Step::Tables => self.tables(run),
@@ -222,6 +223,11 @@ impl NetworkReconciler {
             aliases::route(self.driver.links(), bridges.gwbridge_name(), subnet, host).await?;
         }
         Ok(())
+    }
+
+    async fn policy_routing(&mut self, run: &StepRun) -> StepResult {
+        let snapshot = self.values.snapshot.read(run);
+        Ok(self.driver.links().sync_policy_routing(snapshot).await?)
     }
 
     fn port_forwarding(&mut self, run: &mut StepRun) -> StepResult {

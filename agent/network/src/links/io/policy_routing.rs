@@ -1,0 +1,238 @@
+//! Maintains Skep's routing rule and its table through rtnetlink. `core/policy_routing.rs` says why.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::{IpVersion, RouteMessageBuilder};
+
+use crate::core::constants::ROUTE_PROTOCOL;
+use crate::links::core::interfaces::{NAME_PREFIX, Snapshot};
+use crate::links::core::policy_routing::{NextHop, Routes, Rule, TABLE, own_priority};
+use crate::links::io::netlink::{LinkError, Links, netlink_error};
+use crate::links::io::parse::read_hops;
+
+const FAMILIES: [AddressFamily; 2] = [AddressFamily::Inet, AddressFamily::Inet6];
+const OWN: RouteProtocol = RouteProtocol::Other(ROUTE_PROTOCOL);
+
+impl Links {
+    /// Adds, moves or removes Skep's rule, and updates its table. Reads the routes itself, because they may
+    /// be newer than `snapshot`.
+    ///
+    /// # Errors
+    /// The first request that the kernel refuses. A refused route does not hold back the others.
+    pub async fn sync_policy_routing(&self, snapshot: &Snapshot) -> Result<(), LinkError> {
+        let all = self.rules().await?;
+        let mut result = Ok(());
+        for family in FAMILIES {
+            let rules = read_rules(&all, family);
+            let desired = own_priority(&rules);
+            let own = rules.iter().filter(|rule| rule.is_own);
+            let present: Vec<u32> = own.map(|rule| rule.priority).collect();
+            if desired.is_none() && present.is_empty() {
+                continue;
+            }
+            result = result.and(self.sync_table(snapshot, family, desired.is_some()).await);
+            if let Some(priority) = desired.filter(|priority| !present.contains(priority)) {
+                let mut request = self.handle.rule().add();
+                *request.message_mut() = rule_message(family, priority);
+                let added = request.execute().await;
+                added.map_err(netlink_error("add routing rule", &priority))?;
+            }
+            for priority in present.into_iter().filter(|priority| Some(*priority) != desired) {
+                self.remove_rule(family, priority).await?;
+            }
+        }
+        result
+    }
+
+    /// Removes Skep's rules. The kernel removes the table's routes together with their interfaces.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub async fn remove_routing_rules(&self) -> Result<(), LinkError> {
+        let all = self.rules().await?;
+        for family in FAMILIES {
+            for rule in read_rules(&all, family).into_iter().filter(|rule| rule.is_own) {
+                self.remove_rule(family, rule.priority).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the rules of all families.
+    async fn rules(&self) -> Result<Vec<RuleMessage>, LinkError> {
+        let mut request = self.handle.rule().get(IpVersion::V4);
+        request.message_mut().header.family = AddressFamily::Unspec;
+        let _guard = self.dump_lock.lock().await;
+        match request.execute().try_collect().await {
+            // The kernel has no policy routing.
+            Err(error) if errno(&error) == Some(libc::EOPNOTSUPP) => Ok(Vec::new()),
+            listed => listed.map_err(netlink_error("list", "routing rules")),
+        }
+    }
+
+    async fn remove_rule(&self, family: AddressFamily, priority: u32) -> Result<(), LinkError> {
+        let removed = self
+            .handle
+            .rule()
+            .del(rule_message(family, priority))
+            .execute()
+            .await;
+        unless_gone(removed).map_err(netlink_error("remove routing rule", &priority))
+    }
+
+    /// Makes [`TABLE`] a copy of the main table's routes to Skep's interfaces, or empties it.
+    async fn sync_table(
+        &self,
+        snapshot: &Snapshot,
+        family: AddressFamily,
+        is_used: bool,
+    ) -> Result<(), LinkError> {
+        let mut request = RouteMessage::default();
+        request.header.address_family = family;
+        let all = self.routes(request).await?;
+        let present = read_routes(&all, TABLE);
+        let mut desired = read_routes(&all, libc::RT_TABLE_MAIN.into());
+        desired.retain(|_, hop| {
+            let link = snapshot.by_index(hop.ifindex);
+            is_used && link.is_some_and(|link| link.name.starts_with(NAME_PREFIX))
+        });
+        let mut result = Ok(());
+        for (destination, hop) in &desired {
+            if present.get(destination) != Some(hop) {
+                let request = self.handle.route().add(route_message(*destination, hop));
+                let added = unless_gone(request.replace().execute().await);
+                result = result.and(added.map_err(netlink_error("copy the route to", destination)));
+            }
+        }
+        for (destination, hop) in &present {
+            if !desired.contains_key(destination) {
+                let request = self.handle.route().del(route_message(*destination, hop));
+                let removed = unless_gone(request.execute().await);
+                result = result.and(removed.map_err(netlink_error("remove the route to", destination)));
+            }
+        }
+        result
+    }
+}
+
+fn errno(error: &rtnetlink::Error) -> Option<i32> {
+    match error {
+        rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
+        _ => None,
+    }
+}
+
+/// Ignores the error for an interface, route or rule that has vanished since it was listed.
+fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
+    match result {
+        Err(error)
+            if matches!(
+                errno(&error),
+                Some(libc::ENODEV | libc::ENETDOWN | libc::ESRCH | libc::ENOENT)
+            ) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+fn read_rules(messages: &[RuleMessage], family: AddressFamily) -> Vec<Rule> {
+    let read = |message: &RuleMessage| {
+        let attributes = &message.attributes;
+        let priority = attributes.iter().find_map(|attribute| match attribute {
+            RuleAttribute::Priority(priority) => Some(*priority),
+            _ => None,
+        });
+        Rule {
+            // The kernel omits the priority 0.
+            priority: priority.unwrap_or(0),
+            is_own: attributes.contains(&RuleAttribute::Protocol(OWN))
+                && attributes.contains(&RuleAttribute::Table(TABLE)),
+        }
+    };
+    let of_family = messages.iter().filter(|message| message.header.family == family);
+    of_family.map(read).collect()
+}
+
+fn rule_message(family: AddressFamily, priority: u32) -> RuleMessage {
+    let mut message = RuleMessage::default();
+    message.header.family = family;
+    message.header.action = RuleAction::ToTable;
+    message.attributes = vec![
+        RuleAttribute::Priority(priority),
+        RuleAttribute::Table(TABLE),
+        RuleAttribute::Protocol(OWN),
+    ];
+    message
+}
+
+/// Returns Skep's routes in `table`.
+fn read_routes(messages: &[RouteMessage], table: u32) -> Routes {
+    let is_wanted = |route: &&RouteMessage| {
+        route.header.protocol == OWN && route.attributes.contains(&RouteAttribute::Table(table))
+    };
+    messages.iter().filter(is_wanted).filter_map(read_route).collect()
+}
+
+fn read_route(route: &RouteMessage) -> Option<(IpNet, NextHop)> {
+    let mut destination: Option<IpAddr> = None;
+    let mut source = None;
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => destination = Some((*address).into()),
+            RouteAttribute::Destination(RouteAddress::Inet6(address)) => {
+                destination = Some((*address).into())
+            }
+            RouteAttribute::PrefSource(RouteAddress::Inet(address)) => source = Some(*address),
+            _ => {}
+        }
+    }
+    let destination = IpNet::new(destination?, route.header.destination_prefix_length).ok()?;
+    let (ifindex, gateway) = read_hops(route).pop()?;
+    Some((
+        destination,
+        NextHop {
+            ifindex,
+            gateway,
+            source,
+        },
+    ))
+}
+
+fn route_message(destination: IpNet, hop: &NextHop) -> RouteMessage {
+    match destination {
+        IpNet::V4(network) => {
+            let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
+                .destination_prefix(network.addr(), network.prefix_len());
+            route = match hop.gateway {
+                Some(gateway) => route.gateway(gateway),
+                None => route.scope(RouteScope::Link),
+            };
+            if let Some(source) = hop.source {
+                route = route.pref_source(source);
+            }
+            in_table(route, hop)
+        }
+        IpNet::V6(network) => {
+            let route = RouteMessageBuilder::<Ipv6Addr>::new();
+            in_table(
+                route.destination_prefix(network.addr(), network.prefix_len()),
+                hop,
+            )
+        }
+    }
+}
+
+fn in_table<T>(route: RouteMessageBuilder<T>, hop: &NextHop) -> RouteMessage {
+    route
+        .output_interface(hop.ifindex)
+        .table_id(TABLE)
+        .protocol(OWN)
+        .build()
+}
