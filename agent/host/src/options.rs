@@ -35,6 +35,9 @@ pub struct Options {
     /// How eBPF programs are attached to interfaces
     #[arg(long, env = "SKEP_ATTACH", value_enum, default_value_t = Attach::Auto)]
     pub attach: Attach,
+    /// Whether packets between nodes may bypass the host's network stack and firewall
+    #[arg(long, value_name = "BOOL", env = "SKEP_FAST_PATH", action = clap::ArgAction::Set, default_value_t = true)]
+    pub fast_path: bool,
     /// Program that moves floating IPs through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_FLOATING_IP_HOOK")]
     pub floating_ip_hook: Option<PathBuf>,

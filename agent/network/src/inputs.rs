@@ -34,6 +34,8 @@ pub struct NetworkConfig {
     pub hook: Hook,
     /// This node's memory in bytes. It sets the size of the flow tables.
     pub memory: u64,
+    /// Whether packets between nodes may bypass the network stack.
+    pub fast_path: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub floating_ip_hook: Option<PathBuf>,
     /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS

@@ -11,6 +11,7 @@
 //! | `core`, `io` | small pieces that several features share |
 //! | `peers` | the addresses and the liveness of other nodes |
 //! | `links` | the node's interfaces and uplinks |
+//! | `ipsec` | the host's IPsec policies, which turn the fast path off |
 //! | `encryption` | the WireGuard devices of encrypted networks |
 //! | `bridges` | `docker_gwbridge`, and the host's other bridges |
 //! | `host_ports` | `docker run -p` and `mode=host` on overlays |
@@ -47,6 +48,7 @@ pub mod gateway;
 mod host_ports;
 mod inputs;
 pub mod io;
+mod ipsec;
 pub mod links;
 mod mesh;
 mod network;

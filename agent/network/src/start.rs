@@ -40,6 +40,7 @@ use crate::gateway::io::socket as gateway_socket;
 use crate::io::namespace::Namespace;
 use crate::io::nft_table::NftTable;
 use crate::io::sysctl;
+use crate::ipsec::io::xfrm::PolicyEvents;
 use crate::links::core::interfaces::{TUNNEL_NAME, overlay_mtu};
 use crate::links::io::netlink::Links;
 use crate::links::io::node_interfaces::NodeInterfaces;
@@ -371,6 +372,7 @@ impl Startup {
             tunnel: tunnel.state.clone(),
             locals: self.driver.connected_endpoints(),
             firewall: self.spawn_with(|_, status| watcher::run(status)),
+            ipsec: PolicyEvents::subscribe(),
             ban_table: features.ban_table.status(),
             nft_ended: features.firewall.background_ended(),
             floating_ip_problems: probes.provider_problems.clone(),

@@ -92,6 +92,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),
         driver,
         has_data_plane: true,
+        fast_path: options.fast_path,
         floating_ip_hook: options.floating_ip_hook.clone(),
         newest_level: options.newest_level,
         is_shutting_down: tokio::sync::watch::Sender::new(false),

@@ -47,6 +47,8 @@ pub struct AgentContext {
     /// Whether this node has an eBPF data plane. It is false only in the simulation, whose hosts have no
     /// kernel of their own. Their containers get no networks.
     pub has_data_plane: bool,
+    /// Whether packets between nodes may bypass the network stack.
+    pub fast_path: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub floating_ip_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.

@@ -44,7 +44,7 @@ macro_rules! with_maps {
                 OWN_ADDRESSES: HashMap<Address, OwnAddressValue>, 4096, own_addresses;
             }
             shared {
-                /// This node's underlay address, or 0 if it is not set yet.
+                /// This node's underlay address, or 0 while the fast path is off.
                 OWN_UNDERLAY: Array<u32>, Fixed(1), Pinned;
                 /// The TCP port on which containers may read the node's metrics, in network order, or 0 if
                 /// there is none.

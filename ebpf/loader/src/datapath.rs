@@ -215,7 +215,7 @@ impl Datapath {
         let egress_networks = self.add_policy(&mut desired, tables);
         let local = local_addresses(tables, self.config.mesh_address);
         self.maps.egress_networks.add(&egress_networks)?;
-        report.written += self.add(&desired)?;
+        report.written += self.add(&desired, tables)?;
         // Remove obsolete policy rules before the remaining steps, so that an error in one of those steps
         // cannot leave such a rule in force.
         report.removed += self.prune_policy(&desired, &egress_networks)?;
@@ -271,8 +271,9 @@ impl Datapath {
         Ok(removed)
     }
 
-    fn add(&mut self, desired: &Contents) -> Result<usize, DatapathError> {
+    fn add(&mut self, desired: &Contents, tables: &Tables) -> Result<usize, DatapathError> {
         let local_node = desired.nodes.get(&self.config.node_index);
+        let local_node = local_node.filter(|_| !tables.is_fast_path_off);
         let underlay = local_node.and_then(|local_node| local_node.underlay.to_v4());
         self.maps.set_own_underlay(underlay.unwrap_or(0))?;
         Ok(self.maps.contents.add(desired)?)

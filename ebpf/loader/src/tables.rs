@@ -73,6 +73,8 @@ pub struct Tables {
     pub floating_ips: Vec<FloatingIpEntry>,
     /// Whether the routing mesh uses the encrypted tunnel.
     pub mesh_encrypted: bool,
+    /// Whether all packets between nodes go through the VXLAN device and the node's network stack.
+    pub is_fast_path_off: bool,
     /// The TCP port of the node's metrics on the resolver's address. On that address, containers can reach
     /// only this port and DNS.
     pub metrics_port: Option<u16>,

@@ -148,6 +148,7 @@ fn config(
         self_index: swarm.self_index,
         is_new,
         data_path_port: data_path_port(&desired.assignments),
+        fast_path: context.fast_path,
         floating_ip_hook: context.floating_ip_hook.clone(),
         identity: identity.subscribe(),
     })

@@ -148,7 +148,7 @@ impl Maps {
         Ok(())
     }
 
-    /// Stores this node's underlay address, in network order. 0 means that it is unknown.
+    /// Stores this node's underlay address, in network order. 0 turns the fast path off.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
         self.own_underlay.write(0, &[address_be])
     }

@@ -24,6 +24,8 @@ pub enum Input {
     Request,
     /// An interface, address, route or routing rule of the host has changed.
     LinkEvent,
+    /// An IPsec policy of the host has changed.
+    IpsecEvent,
     /// The driver has changed its endpoints.
     DriverEvent,
     /// Another program has removed Skep's nftables table.
@@ -66,6 +68,7 @@ pub enum Input {
     /// The ports that are forwarded during a migration from Docker Swarm.
     ForwardedPorts,
     Bans,
+    IpsecPolicies,
     /// The desired contents of the eBPF maps.
     Tables,
     /// The leases of the floating IPs that this node is ready to serve.
@@ -92,6 +95,7 @@ pub enum Step {
     PolicyRouting,
     PortForwarding,
     Bans,
+    Ipsec,
     Tables,
     BanTable,
     Maps,
@@ -161,10 +165,13 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Bans, "the deny list")
         .reads(&[Assignments, ForwardedPorts, Programs])
         .writes(&[Bans]),
+    step(Step::Ipsec, "the list of the host's IPsec policies")
+        .reads(&[Timer, IpsecEvent])
+        .writes(&[IpsecPolicies]),
     step(Step::Tables, "the data plane's tables")
         .reads(&[
             Assignments, Health, Endpoints, TunnelAddresses, Mtu,
-            Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts,
+            Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts, IpsecPolicies,
         ])
         .writes(&[Tables]),
     step(Step::BanTable, "the deny list in the firewall")

@@ -18,6 +18,7 @@ use crate::encryption::io::tunnel;
 use crate::firewall::io::watcher::FirewallStatus;
 use crate::floating_ip::LocalFloatingIps;
 use crate::gateway::core::config::GatewayInput;
+use crate::ipsec::io::xfrm::PolicyEvents;
 use crate::{DesiredNetworkState, NetworkError};
 
 #[derive(Debug)]
@@ -44,6 +45,7 @@ pub struct Sources {
     pub tunnel: watch::Receiver<tunnel::State>,
     pub locals: watch::Receiver<Arc<Endpoints>>,
     pub firewall: watch::Receiver<FirewallStatus>,
+    pub ipsec: PolicyEvents,
     pub ban_table: watch::Receiver<TableStatus>,
     /// Changes when an `nft` that went on in the background has ended.
     pub nft_ended: watch::Receiver<()>,

@@ -133,6 +133,7 @@ impl Steps for NetworkReconciler {
                 Ok(()) = sources.floating_ip_problems.changed() => {}
                 Ok(()) = sources.ban_table.changed() => self.events.extend([Input::BanTableEvent]),
                 Ok(()) = sources.nft_ended.changed() => self.events.extend([Input::NftEvent]),
+                () = sources.ipsec.changed() => self.events.extend([Input::IpsecEvent]),
                 Ok(()) = sources.firewall.changed() => {
                     let is_lost = sources.firewall.borrow_and_update().is_table_missing;
                     self.events.extend(is_lost.then_some(Input::FirewallLoss));

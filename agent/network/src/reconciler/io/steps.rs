@@ -22,6 +22,8 @@ use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
 use crate::gateway::core::config::{GatewayInput, build_config};
+use crate::ipsec::core::policies::{Selector, cover_a_peer};
+use crate::ipsec::io::xfrm;
 use crate::links::core::uplinks::{self, Uplinks};
 use crate::mesh::core::source_port_remap;
 use crate::overlay::core::entries::OverlayInputs;
@@ -52,6 +54,7 @@ impl NetworkReconciler {
             Step::PolicyRouting => self.policy_routing(run).await?,
             Step::PortForwarding => self.port_forwarding(run)?,
             Step::Bans => self.bans(run)?,
+            Step::Ipsec => self.ipsec(run)?,
             Step::Tables => self.tables(run),
             Step::BanTable => self.ban_table(run)?,
             Step::Maps => self.maps(run).await?,
@@ -254,6 +257,15 @@ impl NetworkReconciler {
         Ok(written?)
     }
 
+    fn ipsec(&mut self, run: &mut StepRun) -> StepResult {
+        let listed = xfrm::policies();
+        let policies = listed.as_deref().unwrap_or(&[Selector::ALL]).to_vec();
+        run.write(&mut self.values.ipsec_policies, policies);
+        listed
+            .map(drop)
+            .map_err(|error| StepError::Failed(error.to_string()))
+    }
+
     fn tables(&mut self, run: &mut StepRun) {
         let values = &self.values;
         let mut built = tables::build(&tables::Inputs {
@@ -275,6 +287,16 @@ impl NetworkReconciler {
             run.problems
                 .extend(forwarding::adapt(&mut built.tables.published, host));
         }
+        let policies = values.ipsec_policies.read(run);
+        let is_off =
+            !self.config.fast_path || cover_a_peer(policies, self.config.data_path_address, &built.tables);
+        if self.config.fast_path && is_off != values.tables.peek().is_fast_path_off {
+            match is_off {
+                true => tracing::info!("the fast path is off, because an IPsec policy covers another node"),
+                false => tracing::info!("the fast path is on again"),
+            }
+        }
+        built.tables.is_fast_path_off = is_off;
         // The loader compares the tables with the maps anyway.
         run.overwrite(&mut self.values.tables, built.tables);
     }

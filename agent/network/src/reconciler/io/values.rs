@@ -13,6 +13,7 @@ use crate::bridges::core::gwbridge::Bridges;
 use crate::core::endpoint::Endpoints;
 use crate::core::ports::Port;
 use crate::floating_ip::core::placement::Placements;
+use crate::ipsec::core::policies::Selector;
 use crate::links::core::interfaces::Snapshot;
 use crate::links::core::uplinks::Uplinks;
 use crate::links::io::node_links::NodeLinks;
@@ -40,6 +41,7 @@ pub struct Values {
     pub open_bridges: Value<BTreeSet<u32>>,
     pub forwarded_ports: Value<Option<HostTable>>,
     pub bans: Value<DenyRules>,
+    pub ipsec_policies: Value<Vec<Selector>>,
     pub tables: Value<Tables>,
     pub leases: Value<Vec<Lease>>,
 }
@@ -66,6 +68,7 @@ impl Values {
             open_bridges: empty(Input::OpenBridges),
             forwarded_ports: empty(Input::ForwardedPorts),
             bans: empty(Input::Bans),
+            ipsec_policies: empty(Input::IpsecPolicies),
             tables: empty(Input::Tables),
             leases: empty(Input::Leases),
         }

@@ -1,5 +1,6 @@
 //! The fast path adds and removes VXLAN headers directly in eBPF. It bypasses the VXLAN device and the node's
-//! network stack, which cause most of the cost of a small packet.
+//! network stack, which cause most of the cost of a small packet. It also bypasses the host's IPsec, so the
+//! agent turns it off while a policy covers another node.
 //!
 //! A large incoming TCP packet may be a GSO packet. Its tunnel offload flags survive decapsulation, because
 //! bpf_skb_adjust_room() does not clear them. A socket ignores them, but a NIC would segment the packet
@@ -153,6 +154,7 @@ fn is_leaf(vni: u32, address_be: u32) -> bool {
     endpoint.is_some_and(|endpoint| endpoint.flags & ENDPOINT_LEAF != 0)
 }
 
+/// This node's outer address, or 0 while the fast path is off.
 #[inline(always)]
 fn own_underlay_be() -> u32 {
     OWN_UNDERLAY.get(0).copied().unwrap_or(0)
@@ -178,7 +180,10 @@ pub fn decapsulate(context: &TcContext) -> Verdict {
     if remote.to_be() == destination_be {
         return Verdict::drop(DropReason::UnknownPeer);
     }
-    if destination_be != own_underlay_be() || skb.pop_tunnel_headers(ENCAP_LEN).is_err() {
+    if destination_be == 0
+        || destination_be != own_underlay_be()
+        || skb.pop_tunnel_headers(ENCAP_LEN).is_err()
+    {
         return Verdict::PASS;
     }
     if skb.store(0, &macs).is_err() {

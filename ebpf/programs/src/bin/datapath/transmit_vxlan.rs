@@ -12,10 +12,6 @@ use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
 use crate::skb::Skb;
 use crate::transmit::{IPV6_NODE, out_by_tunnel};
 
-/// The size that `bpf_tunnel_key` had before Linux added the local address field. Every kernel accepts this
-/// size.
-const TUNNEL_KEY_SIZE: u32 = 28;
-
 /// Transmits the packet if `verdict` is [`Verdict::TO_TUNNEL`].
 #[inline(always)]
 pub fn complete(skb: &mut Skb, verdict: Verdict) -> Verdict {
@@ -56,15 +52,16 @@ fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
     key.tunnel_id = vni;
     key.__bindgen_anon_1.remote_ipv4 = remote;
-    // SAFETY: the key is larger than the size given.
-    let result = unsafe {
-        bpf_skb_set_tunnel_key(
-            skb.raw(),
-            &mut key,
-            TUNNEL_KEY_SIZE,
-            u64::from(BPF_F_ZERO_CSUM_TX),
-        )
-    };
+    // Use the same source as the fast path. The route's source may be an address that the peers do not know.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
+    if !is_tunnel_address(remote)
+        && let Some(own) = unsafe { NODES.get(node()) }
+    {
+        key.__bindgen_anon_3.local_ipv4 = own.underlay.to_v4().map_or(0, u32::from_be);
+    }
+    let size = size_of::<bpf_tunnel_key>() as u32;
+    // SAFETY: the key has the size given.
+    let result = unsafe { bpf_skb_set_tunnel_key(skb.raw(), &mut key, size, u64::from(BPF_F_ZERO_CSUM_TX)) };
     if result != 0 {
         return Verdict::drop(DropReason::RewriteFailed);
     }

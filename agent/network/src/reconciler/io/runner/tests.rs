@@ -157,13 +157,18 @@ async fn settle() {
 fn effects(failed: Step) -> (&'static [Step], bool, bool) {
     use Step::*;
     match failed {
-        Interfaces => (&[Links, Veths, MeshRoutes, EgressIpv6], false, false),
+        Interfaces => (
+            &[Links, Veths, MeshRoutes, EgressIpv6, PolicyRouting],
+            false,
+            false,
+        ),
         Maps => (&[Leases], false, false),
         Links | Programs | Tables | Dns | Firewall => (&[], false, false),
         Bans | BanTable => (&[], true, false),
         FloatingIps => (&[Leases], true, true),
         EndedTasks | NameServers | Veths | MeshRoutes | Uplinks | HostPorts | MeshPorts | MeshIpv6
-        | EgressIpv6 | Bridges | PortForwarding | Gateway | Leases | Probes | Zones => (&[], true, true),
+        | EgressIpv6 | Bridges | PolicyRouting | PortForwarding | Ipsec | Gateway | Leases | Probes
+        | Zones => (&[], true, true),
     }
 }
 
@@ -241,6 +246,7 @@ async fn the_timer_checks_for_drift() {
             Veths,
             EgressIpv6,
             PortForwarding,
+            Ipsec,
             Maps,
             Zones,
             Firewall

@@ -1,0 +1,158 @@
+//! Encodes and decodes the netlink messages that list IPsec policies (`ip xfrm policy`). The layouts are
+//! those of `include/uapi/linux/xfrm.h`.
+//!
+//! Only a policy's addresses count. Its ports, marks and action are ignored: a needless detour through the
+//! kernel costs little, and a missed policy lets packets leave in clear text.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::Ipv4Net;
+use skep_ebpf_loader::Tables;
+
+const XFRM_MSG_NEWPOLICY: u16 = 0x13;
+const XFRM_MSG_GETPOLICY: u16 = 0x15;
+/// The size of `nlmsghdr`.
+const HEADER_SIZE: usize = 16;
+/// The offsets of fields in `xfrm_userpolicy_info`.
+const DESTINATION: usize = 0;
+const SOURCE: usize = 16;
+const FAMILY: usize = 40;
+const DESTINATION_PREFIX: usize = 42;
+const SOURCE_PREFIX: usize = 43;
+const DIRECTION: usize = 160;
+/// The policies of single sockets have directions from this number on. IKE daemons have such policies.
+const XFRM_POLICY_MAX: u8 = 3;
+
+/// The networks between which a policy applies. They are IPv4, because the fast path has no IPv6 underlay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Selector {
+    source: Ipv4Net,
+    destination: Ipv4Net,
+}
+
+impl Selector {
+    /// Covers all nodes. It stands in for policies that cannot be read.
+    pub const ALL: Self = Self {
+        source: Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0),
+        destination: Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0),
+    };
+
+    fn covers(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
+        self.source.contains(&source) && self.destination.contains(&destination)
+    }
+}
+
+/// Whether a policy covers the packets between the address `own` and another node, in either direction.
+pub fn cover_a_peer(policies: &[Selector], own: IpAddr, tables: &Tables) -> bool {
+    let IpAddr::V4(own) = own else { return false };
+    let nodes = tables.nodes.iter().map(|node| &node.underlay);
+    nodes.chain(tables.node_aliases.keys()).any(|peer| match *peer {
+        IpAddr::V4(peer) if peer != own => policies
+            .iter()
+            .any(|policy| policy.covers(own, peer) || policy.covers(peer, own)),
+        _ => false,
+    })
+}
+
+/// Builds the request for all policies.
+pub fn request() -> Vec<u8> {
+    let flags = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
+    let mut request = Vec::from((HEADER_SIZE as u32).to_ne_bytes());
+    request.extend(XFRM_MSG_GETPOLICY.to_ne_bytes());
+    request.extend(flags.to_ne_bytes());
+    request.resize(HEADER_SIZE, 0);
+    request
+}
+
+/// Adds the policies in one datagram of the response. Returns whether it was the last one.
+///
+/// # Errors
+/// The kernel has refused the request, or the datagram is malformed.
+pub fn read(mut datagram: &[u8], policies: &mut Vec<Selector>) -> io::Result<bool> {
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed xfrm message");
+    loop {
+        let size = u32::from_ne_bytes(bytes_at(datagram, 0).ok_or_else(malformed)?) as usize;
+        let kind = u16::from_ne_bytes(bytes_at(datagram, 4).ok_or_else(malformed)?);
+        let body = datagram.get(HEADER_SIZE..size).ok_or_else(malformed)?;
+        if kind != XFRM_MSG_NEWPOLICY {
+            // Both `NLMSG_DONE` and `NLMSG_ERROR` begin with 0 or a negative errno.
+            return match i32::from_ne_bytes(bytes_at(body, 0).ok_or_else(malformed)?) {
+                0 => Ok(true),
+                code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+            };
+        }
+        let direction = *body.get(DIRECTION).ok_or_else(malformed)?;
+        let family = u16::from_ne_bytes(bytes_at(body, FAMILY).ok_or_else(malformed)?);
+        if direction < XFRM_POLICY_MAX && i32::from(family) == libc::AF_INET {
+            policies.push(read_selector(body).ok_or_else(malformed)?);
+        }
+        datagram = datagram.get(size.next_multiple_of(4)..).unwrap_or_default();
+        if datagram.is_empty() {
+            return Ok(false);
+        }
+    }
+}
+
+fn read_selector(body: &[u8]) -> Option<Selector> {
+    let network = |address: usize, prefix: usize| {
+        Ipv4Net::new(Ipv4Addr::from(bytes_at::<4>(body, address)?), *body.get(prefix)?).ok()
+    };
+    Some(Selector {
+        source: network(SOURCE, SOURCE_PREFIX)?,
+        destination: network(DESTINATION, DESTINATION_PREFIX)?,
+    })
+}
+
+fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Linux's message for the policy
+    /// `src 192.168.50.0/24 dst 192.168.51.2/32 proto udp dport 4789 dir out action block`.
+    const RECORDED: &str = "c40000001300020000000000a50e0000c0a83302000000000000000000000000c0a83200000000000000000000000000\
+        12b5ffff0000000002002018110000000000000000000000ffffffffffffffffffffffffffffffffffffffffffffffff\
+        ffffffffffffffff00000000000000000000000000000000000000000000000000000000000000000000000000000000\
+        00000000000000004e6a356b000000000000000000000000000000000100000001010000000000000a00100000000000\
+        00000000";
+
+    fn recorded() -> Vec<u8> {
+        let byte = |at| u8::from_str_radix(&RECORDED[at..at + 2], 16).unwrap();
+        (0..RECORDED.len()).step_by(2).map(byte).collect()
+    }
+
+    fn covers(message: &[u8], own: &str, peer: &str) -> bool {
+        let mut policies = Vec::new();
+        assert!(!read(message, &mut policies).unwrap());
+        let mut tables = Tables::default();
+        tables.node_aliases.insert(peer.parse().unwrap(), 2);
+        cover_a_peer(&policies, own.parse().unwrap(), &tables)
+    }
+
+    #[test]
+    fn policy_counts_only_between_this_node_and_a_peer() {
+        assert!(covers(&recorded(), "192.168.50.1", "192.168.51.2"));
+        assert!(covers(&recorded(), "192.168.51.2", "192.168.50.1"));
+        assert!(!covers(&recorded(), "192.168.50.1", "192.168.50.2"));
+        assert!(!covers(&recorded(), "192.168.52.1", "192.168.51.2"));
+    }
+
+    #[test]
+    fn policy_of_a_socket_does_not_count() {
+        let mut message = recorded();
+        message[HEADER_SIZE + DIRECTION] = XFRM_POLICY_MAX + 1;
+        assert!(!covers(&message, "192.168.50.1", "192.168.51.2"));
+    }
+
+    #[test]
+    fn truncated_message_is_an_error() {
+        let message = recorded();
+        for length in 0..message.len() {
+            assert!(read(&message[..length], &mut Vec::new()).is_err(), "{length}");
+        }
+    }
+}

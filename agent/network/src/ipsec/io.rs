@@ -1,0 +1,3 @@
+//! Lists and watches the kernel's IPsec policies.
+
+pub(crate) mod xfrm;

@@ -1,0 +1,90 @@
+//! Talks to the kernel's IPsec framework through netlink. See `core/policies.rs`.
+
+use std::future::pending;
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+
+use nix::sys::socket::{NetlinkAddr, bind};
+use skep_host::error_format::chain;
+use socket2::{Domain, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::io::async_fd::register_readable;
+use crate::ipsec::core::policies::{self, Selector};
+
+/// The bit mask of the netlink multicast group XFRMNLGRP_POLICY.
+const POLICY_GROUP: u32 = 1 << 3;
+/// The kernel limits the datagrams of a dump to this size (net/netlink/af_netlink.c `netlink_recvmsg`).
+const MAX_DATAGRAM_SIZE: usize = 32 << 10;
+
+/// Lists the host's policies.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn policies() -> io::Result<Vec<Selector>> {
+    let mut found = Vec::new();
+    let Some(mut socket) = open()? else {
+        return Ok(found);
+    };
+    socket.write_all(&policies::request())?;
+    let mut buffer = vec![0; MAX_DATAGRAM_SIZE];
+    loop {
+        let size = socket.read(&mut buffer)?;
+        if policies::read(&buffer[..size], &mut found)? {
+            return Ok(found);
+        }
+    }
+}
+
+/// Reports changes of the policies. If its socket fails, it logs that and reports nothing more, so the owner
+/// must also list the policies regularly.
+pub struct PolicyEvents(Option<AsyncFd<Socket>>);
+
+impl PolicyEvents {
+    /// Must be called within a tokio runtime.
+    pub fn subscribe() -> Self {
+        Self(open_subscribed().inspect_err(log_events_error).unwrap_or(None))
+    }
+
+    /// Waits until a policy may have changed. It is cancel safe.
+    pub async fn changed(&mut self) {
+        let Some(socket) = &self.0 else {
+            return pending().await;
+        };
+        // The content does not matter, and the kernel discards the rest of a datagram.
+        let receive = |mut socket: &Socket| socket.read(&mut [0; 1]);
+        match socket.async_io(Interest::READABLE, receive).await {
+            // One listing serves all events that are queued.
+            Ok(_) => while receive(socket.get_ref()).is_ok() {},
+            Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
+            Err(error) => {
+                log_events_error(&error);
+                self.0 = None;
+            }
+        }
+    }
+}
+
+fn log_events_error(error: &io::Error) {
+    tracing::warn!(error = %chain(error), "cannot receive IPsec events; new policies are found within seconds");
+}
+
+fn open_subscribed() -> io::Result<Option<AsyncFd<Socket>>> {
+    let Some(socket) = open()? else { return Ok(None) };
+    socket.set_nonblocking(true)?;
+    bind(socket.as_raw_fd(), &NetlinkAddr::new(0, POLICY_GROUP))?;
+    register_readable(socket).map(Some)
+}
+
+/// Returns `None` if the kernel has no IPsec.
+fn open() -> io::Result<Option<Socket>> {
+    match Socket::new(
+        Domain::from(libc::AF_NETLINK),
+        Type::RAW,
+        Some(libc::NETLINK_XFRM.into()),
+    ) {
+        Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
