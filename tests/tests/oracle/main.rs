@@ -1,13 +1,14 @@
 //! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every
 //! response. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
-//! `local_volumes.rs` compares the scheduling on several nodes, and `resolver.rs` the forwarding of DNS
-//! queries.
+//! `local_volumes.rs` compares the scheduling on several nodes, `resolver.rs` the forwarding of DNS queries,
+//! and `host_configurations.rs` the effect of an administrator's rules.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
 mod compare;
 mod container_probes;
 mod fuzz;
+mod host_configurations;
 mod http;
 mod known_differences;
 mod local_volumes;
@@ -231,6 +232,7 @@ fn main() -> ExitCode {
     suite::all([
         suite::run(Fixture::build, tests),
         suite::run_without_fixture(local_volumes::TESTS),
+        suite::run_without_fixture(host_configurations::TESTS),
     ])
 }
 

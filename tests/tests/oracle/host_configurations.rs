@@ -1,0 +1,245 @@
+//! Applies an administrator's firewall rules, routing rules and IPsec policies to a node of Swarm and to one
+//! of Skep. Compares who then reaches whom, and from which address. `host_configurations/table.rs` has the
+//! rows.
+//!
+//! Each side has two nodes with one task each. The client plays the LAN, the internet, the cloud's metadata
+//! service and the far end of a VPN.
+
+mod table;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::client::replies;
+use skep_tests::suite::{Test, slow};
+use skep_tests::{Cluster, Engine, Node, swarm, until};
+
+use self::table::{Outcome, Probe, ROWS, Row};
+use super::{build_images, concurrently};
+
+pub const TESTS: &[Test<()>] = &[slow("host_configurations", compare)];
+
+/// The time for one outcome.
+const TIMEOUT: Duration = Duration::from_secs(45);
+const OVERLAY_SUBNET: &str = "10.90.0.0/24";
+
+/// The client connects from the internet's address when it dials the first node's second address.
+const CLIENT_SETUP: &str = "ip address add 169.254.169.254/32 dev lo
+    ip address add 2001:db8:99::1/128 dev lo
+    ip address add 2001:db8:50::250/64 dev eth0 nodad
+    ip route add 192.168.50.101 dev eth0 src 203.0.113.1
+    ip link add vpn up type vxlan id 9 remote 192.168.50.1 local 192.168.50.250 dstport 8472
+    ip address add 100.64.0.250/24 dev vpn
+    ip address add 2001:db8:64::250/64 dev vpn nodad";
+
+/// Gives the first node second addresses, and a VPN. No rule uses the VPN's routing table yet.
+const NODE_SETUP: &str = "ip address add 192.168.50.101/24 dev eth0
+    ip address add 2001:db8:50::1/64 dev eth0 nodad
+    ip address add 2001:db8:50::101/64 dev eth0 nodad preferred_lft 0
+    ip -6 route add default via 2001:db8:50::250
+    ip link add vpn up type vxlan id 9 remote 192.168.50.250 local 192.168.50.1 dstport 8472
+    ip address add 100.64.0.1/24 dev vpn
+    ip address add 2001:db8:64::1/64 dev vpn nodad
+    ip route add default via 100.64.0.250 table 52
+    ip route add throw 192.168.50.0/24 table 52
+    ip -6 route add default via 2001:db8:64::250 table 52";
+
+/// Prints what Skep may add for a row, and must remove afterwards.
+const ROUTING: &str = "ip rule; ip -6 rule; ip route show table all | grep 'table 29547' || true";
+
+struct Side<'a> {
+    cluster: &'a Cluster,
+    is_skep: bool,
+    /// The container of the first node's task.
+    task: String,
+    /// The overlay addresses of the two tasks.
+    addresses: [String; 2],
+    /// See [`Row::apply`].
+    subnet: String,
+}
+
+fn compare(_: &()) -> Result<()> {
+    build_images()?;
+    let (swarm, skep) = concurrently(|| run_rows("hostsa", false), || run_rows("hostsb", true))?;
+    let failures = [swarm, skep].concat();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Returns a message for each row that fails. If a row fails in Swarm, the table is wrong.
+fn run_rows(label: &str, is_skep: bool) -> Result<Vec<String>> {
+    let builder = Cluster::builder(label).nodes(2).engine(Engine::System);
+    let builder = if is_skep { builder } else { builder.without_agent() };
+    let cluster = builder.build()?;
+    println!("{}", cluster.summary());
+    cluster.client.exec(&["sh", "-ec", CLIENT_SETUP])?.ok()?;
+    let _server = cluster.client.start(&["serve", "--address", "::"])?;
+    let side = Side::deploy(&cluster, is_skep)?;
+    let name = if is_skep { "Skep" } else { "Swarm" };
+    let mut failures = Vec::new();
+    for row in ROWS {
+        let failure = side.run(row).with_context(|| row.name)?;
+        println!(
+            "    {name}, {}: {}",
+            row.name,
+            failure.as_deref().unwrap_or("as expected")
+        );
+        failures.extend(failure.map(|failure| format!("{name}, {}: {failure}", row.name)));
+    }
+    Ok(failures)
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+impl<'a> Side<'a> {
+    fn deploy(cluster: &'a Cluster, is_skep: bool) -> Result<Self> {
+        let node = cluster.node(1);
+        node.exec(&["sh", "-ec", NODE_SETUP])?.ok()?;
+        swarm::form_with_managers(cluster, 1)?;
+        let (ipv6, far_port) = match is_skep {
+            true => ("--subnet fd00:90::/64", "--publish 8080:80"),
+            false => ("", "--endpoint-mode dnsrr"),
+        };
+        node.docker_ok(&words(&format!(
+            "network create --driver overlay --subnet {OVERLAY_SUBNET} {ipv6} apps"
+        )))?;
+        let start = |name: &str, number: usize, ports: &str| -> Result<(String, String)> {
+            let options =
+                format!("--no-resolve-image --network apps --constraint node.hostname==node{number} {ports}");
+            let task = swarm::create(cluster, name, &words(&options), "1/1")?.remove(0);
+            let inspect = [
+                "inspect",
+                "--format",
+                "{{.NetworkSettings.Networks.apps.IPAddress}}",
+                &task.id,
+            ];
+            let address = cluster.node(number).docker_ok(&inspect)?;
+            Ok((task.id, address))
+        };
+        let host_port = "--endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
+        let (task, near) = start("near", 1, host_port)?;
+        let (_, far) = start("far", 2, far_port)?;
+        let subnet = match is_skep {
+            true => OVERLAY_SUBNET.to_string(),
+            false => node.docker_ok(&[
+                "network",
+                "inspect",
+                "--format",
+                "{{(index .IPAM.Config 0).Subnet}}",
+                "docker_gwbridge",
+            ])?,
+        };
+        Ok(Self {
+            cluster,
+            is_skep,
+            task,
+            addresses: [near, far],
+            subnet,
+        })
+    }
+
+    fn node(&self) -> &Node {
+        self.cluster.node(1)
+    }
+
+    fn sh(&self, script: &str) -> Result<String> {
+        let script = format!("SUBNET={}\n{script}", self.subnet);
+        self.node().exec(&["sh", "-ec", &script])?.ok()
+    }
+
+    /// Returns a message if an outcome is not as expected. An error means that later rows cannot run.
+    fn run(&self, row: &Row) -> Result<Option<String>> {
+        let probes = row
+            .expected
+            .iter()
+            .filter(|(probe, _)| self.is_skep || probe.runs_in_swarm());
+        for (probe, _) in probes.clone() {
+            self.expect(*probe, probe.baseline())
+                .context("before the change")?;
+        }
+        let routing = self.sh(ROUTING)?;
+        let has_options = self.is_skep && !row.agent_options.is_empty();
+        if has_options {
+            self.restart_agent(row.agent_options)?;
+        }
+        // Engines before 28 end the chain with RETURN, so appended rules would have no effect.
+        self.sh("iptables -F DOCKER-USER")?;
+        self.sh(row.apply)?;
+        let checked = probes.clone().try_for_each(|(probe, outcome)| {
+            let difference = row
+                .differences
+                .iter()
+                .find(|(other, _)| self.is_skep && other == probe);
+            self.expect(*probe, difference.map_or(*outcome, |(_, outcome)| *outcome))
+        });
+        let failure = match checked {
+            Ok(()) => None,
+            Err(error) => Some(format!(
+                "{error:#}\n{}",
+                self.sh(&format!("iptables -S; ip6tables -S; {ROUTING}"))?
+            )),
+        };
+        self.sh(row.undo)?;
+        if has_options {
+            self.restart_agent(&[])?;
+        }
+        until("the earlier routing", TIMEOUT, || {
+            let now = self.sh(ROUTING)?;
+            ensure!(now == routing, "{now}");
+            Ok(Some(()))
+        })?;
+        Ok(failure)
+    }
+
+    fn restart_agent(&self, options: &[&str]) -> Result<()> {
+        self.node().set_agent_options(options)?;
+        self.node().restart_agent()
+    }
+
+    fn expect(&self, probe: Probe, outcome: Outcome) -> Result<()> {
+        let expected = match outcome {
+            Outcome::SeenAs(address) => address,
+            Outcome::SeenAsTask => self.addresses[0].as_str(),
+            Outcome::Refused => "refused",
+            Outcome::Dropped => "timeout",
+        };
+        let waited = until(&format!("{probe:?} with the outcome {expected}"), TIMEOUT, || {
+            let seen = self.observe(probe)?;
+            ensure!(seen == expected, "{seen}");
+            Ok(Some(()))
+        });
+        waited.map(drop)
+    }
+
+    /// Returns the client address that the server saw, or the kind of error.
+    fn observe(&self, probe: Probe) -> Result<String> {
+        let address = match probe {
+            Probe::TaskToInternet => "203.0.113.1",
+            Probe::TaskToInternetV6 => "[2001:db8:99::1]",
+            Probe::TaskToMetadata => "169.254.169.254",
+            Probe::TaskToOtherNodesTask => self.addresses[1].as_str(),
+            Probe::LanToHostPort => "192.168.50.1:8081",
+            Probe::InternetToHostPort => "192.168.50.101:8081",
+            Probe::InternetToMeshPort => "192.168.50.101:8080",
+            Probe::NodeToMeshPort => "127.0.0.1:8080",
+        };
+        let url = format!("http://{address}/");
+        let get = ["get", &url, "--timeout-ms", "2000"];
+        let output = match probe {
+            Probe::LanToHostPort | Probe::InternetToHostPort | Probe::InternetToMeshPort => {
+                self.cluster.client.testbox(&get)?
+            }
+            Probe::NodeToMeshPort => self.node().testbox(&get)?,
+            _ => self
+                .node()
+                .engine(&[&["exec", &self.task, "skep-testbox"][..], &get].concat())?,
+        };
+        let reply = replies(&output)?.pop().context("no request was made")?;
+        match reply.ok {
+            true => Ok(reply.server_info()?.client),
+            false => Ok(reply.error),
+        }
+    }
+}

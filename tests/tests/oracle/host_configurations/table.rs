@@ -1,0 +1,202 @@
+//! The host configurations, and who reaches whom under each. Add a row for every configuration that a user
+//! reports. `host_configurations.rs` describes the addresses.
+
+use Outcome::{Dropped, Refused, SeenAs, SeenAsTask};
+use Probe::*;
+
+/// A connection that the test makes. "The task" and "the node" are the first node's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Probe {
+    TaskToInternet,
+    /// Docker's overlays have no IPv6 path to the outside, so IPv4 is the reference.
+    TaskToInternetV6,
+    TaskToMetadata,
+    TaskToOtherNodesTask,
+    LanToHostPort,
+    InternetToHostPort,
+    /// Docker's routing mesh needs IPVS, so host ports are the reference.
+    InternetToMeshPort,
+    NodeToMeshPort,
+}
+
+/// What a probe finds.
+#[derive(Clone, Copy, Debug)]
+pub enum Outcome {
+    /// The server sees this client address.
+    SeenAs(&'static str),
+    /// The server sees the task's address on the overlay network.
+    SeenAsTask,
+    Refused,
+    Dropped,
+}
+
+impl Probe {
+    pub fn runs_in_swarm(self) -> bool {
+        !matches!(self, TaskToInternetV6 | InternetToMeshPort | NodeToMeshPort)
+    }
+
+    /// The outcome on a host without any configuration.
+    pub fn baseline(self) -> Outcome {
+        match self {
+            TaskToInternet | TaskToMetadata | NodeToMeshPort => SeenAs("192.168.50.1"),
+            TaskToInternetV6 => SeenAs("2001:db8:50::1"),
+            TaskToOtherNodesTask => SeenAsTask,
+            LanToHostPort => SeenAs("192.168.50.250"),
+            InternetToHostPort | InternetToMeshPort => SeenAs("203.0.113.1"),
+        }
+    }
+}
+
+pub struct Row {
+    pub name: &'static str,
+    /// A shell script for the first node. `$SUBNET` is the source of the tasks' outgoing packets: the subnet
+    /// of `docker_gwbridge` in Swarm, and that of the overlay network in Skep.
+    pub apply: &'static str,
+    /// The script that undoes `apply`.
+    pub undo: &'static str,
+    /// Options with which the node's agent is restarted.
+    pub agent_options: &'static [&'static str],
+    /// The outcomes on both sides. The test waits for one after the other.
+    pub expected: &'static [(Probe, Outcome)],
+    /// The outcomes in which Skep differs. `docs/reference/differences-from-swarm.md` must list each.
+    pub differences: &'static [(Probe, Outcome)],
+}
+
+/// The defaults for rows that change only `DOCKER-USER`.
+const ROW: Row = Row {
+    name: "",
+    apply: "",
+    undo: "iptables -F DOCKER-USER",
+    agent_options: &[],
+    expected: &[],
+    differences: &[],
+};
+
+/// The outcomes on a host that sends everything but its LAN's traffic through the VPN.
+const THROUGH_VPN: &[(Probe, Outcome)] = &[
+    (TaskToInternet, SeenAs("100.64.0.1")),
+    (TaskToInternetV6, SeenAs("2001:db8:64::1")),
+    (LanToHostPort, SeenAs("192.168.50.250")),
+    (TaskToOtherNodesTask, SeenAsTask),
+    (NodeToMeshPort, SeenAs("192.168.50.1")),
+];
+
+pub const ROWS: &[Row] = &[
+    Row {
+        name: "a reload of the firewall blocks the cloud's metadata service",
+        // The reload also removes Skep's rules. The first probe thus waits until the agent has restored them.
+        apply: "iptables-save -t filter | grep -v -e skep -e '-A DOCKER-USER' |
+                sed 's/^COMMIT/-A DOCKER-USER -d 169.254.169.254 -j REJECT\\n&/' | iptables-restore",
+        expected: &[
+            (TaskToInternet, SeenAs("192.168.50.1")),
+            (TaskToMetadata, Refused),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "rules are appended to DOCKER-USER, and to FORWARD where Docker has no chain",
+        apply: "iptables -A DOCKER-USER -s $SUBNET -d 203.0.113.1 -j REJECT
+                ip6tables -A FORWARD -d 2001:db8:99::1 -j REJECT",
+        undo: "iptables -F DOCKER-USER; ip6tables -D FORWARD -d 2001:db8:99::1 -j REJECT",
+        expected: &[
+            (TaskToInternet, Refused),
+            (TaskToInternetV6, Refused),
+            (TaskToMetadata, SeenAs("192.168.50.1")),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "a rule names docker_gwbridge",
+        apply: "iptables -A DOCKER-USER -i docker_gwbridge -d 169.254.169.254 -j REJECT",
+        expected: &[(TaskToMetadata, Refused)],
+        differences: &[(TaskToMetadata, SeenAs("192.168.50.1"))],
+        ..ROW
+    },
+    Row {
+        name: "only private networks may connect, as with ufw-docker",
+        apply: "private=10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+                iptables -A DOCKER-USER -s $private -j RETURN
+                iptables -A DOCKER-USER -d $private -p tcp --syn -j DROP",
+        expected: &[
+            (InternetToHostPort, Dropped),
+            (InternetToMeshPort, Dropped),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+            (TaskToInternet, SeenAs("192.168.50.1")),
+        ],
+        differences: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
+        ..ROW
+    },
+    Row {
+        name: "one published port is closed to one client",
+        apply: "iptables -A DOCKER-USER -s 203.0.113.1 -p tcp -m conntrack --ctorigdstport 8081 -j REJECT",
+        expected: &[
+            (InternetToHostPort, Refused),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "SNAT chooses a second address",
+        apply: "iptables -t nat -I POSTROUTING -s $SUBNET -o eth0 -j SNAT --to-source 192.168.50.101
+                ip6tables -t nat -I POSTROUTING -s fd00:90::/64 -j SNAT --to-source 2001:db8:50::101",
+        undo: "iptables -t nat -D POSTROUTING 1; ip6tables -t nat -D POSTROUTING 1",
+        expected: &[
+            (TaskToInternet, SeenAs("192.168.50.101")),
+            (TaskToInternetV6, SeenAs("2001:db8:50::101")),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "a VPN exit node, with an exception for Docker's subnets",
+        apply: "ip rule add pref 5200 to 172.16.0.0/12 lookup main
+                ip rule add pref 5270 lookup 52; ip -6 rule add pref 5270 lookup 52",
+        undo: "ip rule del pref 5200; ip rule del pref 5270; ip -6 rule del pref 5270",
+        expected: THROUGH_VPN,
+        ..ROW
+    },
+    Row {
+        name: "a VPN's rules have no priority, and so precede all others",
+        // The pause lets the agent add its rule, which the VPN's rules then precede.
+        apply: "ip rule add pref 6000 lookup 53; sleep 2
+                ip rule add lookup 52; ip rule add to 172.16.0.0/12 lookup main; ip -6 rule add lookup 52",
+        undo: "ip rule del lookup 52; ip rule del to 172.16.0.0/12; ip rule del pref 6000; ip -6 rule del lookup 52",
+        expected: THROUGH_VPN,
+        ..ROW
+    },
+    Row {
+        name: "IPsec blocks outgoing VXLAN",
+        apply: "ip xfrm policy add src 192.168.50.1 dst 192.168.50.2 proto udp dport 4789 dir out action block",
+        undo: "ip xfrm policy flush",
+        expected: &[(TaskToOtherNodesTask, Dropped)],
+        ..ROW
+    },
+    Row {
+        name: "IPsec refuses VXLAN that arrives in clear text",
+        apply: "ip xfrm policy add src 192.168.50.0/24 dst 192.168.50.0/24 proto udp dport 4789 dir in \
+                tmpl proto esp mode transport",
+        undo: "ip xfrm policy flush",
+        expected: &[(TaskToOtherNodesTask, Dropped)],
+        ..ROW
+    },
+    Row {
+        name: "IPsec allows VXLAN, and the route to the other node prefers a second address",
+        apply: "ip xfrm policy add src 192.168.50.0/24 dst 192.168.50.2 dir out action allow
+                ip route add 192.168.50.2 dev eth0 src 192.168.50.101",
+        undo: "ip route del 192.168.50.2; ip xfrm policy flush",
+        // The task is on the other node. Docker's overlay stops when the source of its packets changes.
+        expected: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
+        ..ROW
+    },
+    Row {
+        name: "the firewall closes the VXLAN port, and the fast path is off",
+        apply: "iptables -I INPUT -p udp --dport 4789 -j DROP",
+        undo: "iptables -D INPUT -p udp --dport 4789 -j DROP",
+        agent_options: &["--fast-path", "false"],
+        expected: &[
+            (TaskToInternet, SeenAs("192.168.50.1")),
+            (TaskToOtherNodesTask, Dropped),
+        ],
+        ..ROW
+    },
+];
