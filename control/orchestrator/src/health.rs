@@ -18,7 +18,7 @@ use skep_model::{
 use crate::cron::{settings, swarm_labels};
 use crate::duration_format::format_age;
 use crate::health_check_errors::without_output;
-use crate::state::{ClusterState, node_name, should_run};
+use crate::state::{ClusterState, node_name, node_removal_advice, should_run};
 use crate::swarm_summary::{ServiceTasks, managers, members, quorum, services};
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
@@ -309,7 +309,8 @@ fn node_is_down(node: &Node) -> Option<HealthIssue> {
         None => (
             format!("node {name} is down"),
             format!(
-                "start it again; or remove it, and give up the data of its volumes: docker node rm {name}"
+                "start it again; or remove it, and give up the data of its volumes: {}",
+                node_removal_advice(node, name)
             ),
         ),
     };
@@ -447,7 +448,7 @@ fn managers_are_unreachable(state: &ClusterState, observations: &Observations) -
     let good = count.healthy;
     let all = count.total;
     let text = format!("{good} of {all} managers are reachable, and changes need {needed}. Silent: {names}");
-    let remedy = "start them again, or promote other nodes: docker node promote";
+    let remedy = "start them again, or promote other nodes: docker node promote NODE";
     (good < all).then(|| HealthIssue {
         is_minor: good > needed,
         ..HealthIssue::new("", Finding::warning("managers", text, remedy))

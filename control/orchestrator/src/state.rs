@@ -216,6 +216,15 @@ pub fn node_name(node: &Node) -> &str {
     if name.is_empty() { &node.id } else { name }
 }
 
+/// Returns the commands that remove a node that is down, for advice. Swarm refuses to remove a manager.
+/// The commands call the node `name`.
+pub fn node_removal_advice(node: &Node, name: &str) -> String {
+    match node.raft_id != 0 && !node.manager_address.is_empty() {
+        true => format!("docker node demote {name}, and then docker node rm {name}"),
+        false => format!("docker node rm {name}"),
+    }
+}
+
 /// Builds the container's name as Swarm does (swarmkit api/naming/naming.go). If the slot is 0, the node's id
 /// replaces the slot number. Tasks of global services have slot 0, and so does the first task of a replicated
 /// job.

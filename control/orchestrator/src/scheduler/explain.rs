@@ -160,7 +160,8 @@ fn unavailable(node: &Node) -> Reason {
         (NodeState::Down | NodeState::Disconnected, _) => reason(
             "it is down",
             format!(
-                "start it again; or remove it, and give up the data of its volumes: docker node rm {name}"
+                "start it again; or remove it, and give up the data of its volumes: {}",
+                node_removal_advice(node, name)
             ),
         ),
         (NodeState::Unknown, _) if node.message.is_empty() => {

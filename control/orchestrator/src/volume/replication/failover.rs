@@ -4,7 +4,7 @@
 
 use skep_model::*;
 
-use crate::state::{By, ClusterState, node_name};
+use crate::state::{By, ClusterState, node_name, node_removal_advice};
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
@@ -107,7 +107,11 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> String {
             )
         }
     };
-    format!("start {name} again; or, if it is lost for good, go on with {data}: docker node rm {name}")
+    let removal = state.nodes.get(node_id).map_or_else(
+        || format!("docker node rm {name}"),
+        |node| node_removal_advice(node, name),
+    );
+    format!("start {name} again; or, if it is lost for good, go on with {data}: {removal}")
 }
 
 /// Builds the failover of these volumes and of the others in their group. The returned move has no id yet.
