@@ -29,6 +29,7 @@ pub mod gateway;
 mod help;
 pub mod ingress;
 mod join_token;
+mod json_output;
 mod labeled_secrets;
 pub mod licences;
 pub mod man_pages;

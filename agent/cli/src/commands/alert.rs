@@ -16,6 +16,7 @@ use skep_model::api::alerts::{AlertRow, AlertStatus, AlertTest};
 use skep_model::{SecretOrConfigId, duration};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
+use super::json_output::feature_status;
 use super::labeled_secrets;
 use super::tables::{relative_time, table};
 
@@ -77,7 +78,11 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
             );
             Ok(())
         }
-        AlertCommand::Status(output) => output.format.print(&fetch_status().await?, format_delivery),
+        AlertCommand::Status(output) => {
+            let status = fetch_status().await?;
+            let json = feature_status(&status, status.server.is_some())?;
+            output.format.print(json, |_| format_delivery(&status))
+        }
         AlertCommand::Ls(output) => output.format.print(&fetch_status().await?, format_status),
         AlertCommand::Off => {
             let found = webhook_secret_ids().await?;

@@ -9,6 +9,7 @@ use skep_host::say;
 use skep_model::StringEnum;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
+use super::json_output::{TimeFormat, with_rfc3339};
 use super::service_lookup::with_suggestion;
 use super::tables::{render_table, text_or};
 
@@ -56,16 +57,21 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
         CronCommand::Ls {
             service: None,
             output,
-        } => output
-            .format
-            .print(&skep_client::get("/skep/cron").await?, format_services),
+        } => {
+            let list: CronList = skep_client::get("/skep/cron").await?;
+            output.format.print(with_rfc3339(&list, TimeFormat::Local)?, |_| {
+                format_services(&list)
+            })
+        }
         CronCommand::Ls {
             service: Some(service),
             output,
         } => {
             let runs = skep_client::get::<Vec<CronRun>>(&format!("/skep/cron/{}", escape(&service))).await;
             let runs = with_suggestion(&service, runs).await?;
-            output.format.print(runs.as_slice(), format_history)
+            output
+                .format
+                .print(with_rfc3339(&runs, TimeFormat::Local)?, |_| format_history(&runs))
         }
         CronCommand::Run { service, replace } => {
             let path = format!("/skep/cron/{}/run", escape(&service));

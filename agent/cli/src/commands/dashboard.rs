@@ -12,6 +12,8 @@ use skep_host::{say, say_error};
 use skep_model::api::ui::{SetUi, UiLink, UiStatus};
 use tokio::time::{Instant, sleep};
 
+use super::json_output::feature_status_from;
+
 /// How long the dashboard may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,9 +52,11 @@ pub enum UiCommand {
 pub async fn run(command: UiCommand) -> anyhow::Result<()> {
     match command {
         UiCommand::Link(options) => print(&link(&options.time, options.allow_changes).await?, &options),
-        UiCommand::Status(output) => output
-            .format
-            .print(&skep_client::get("/skep/ui").await?, format_status)?,
+        UiCommand::Status(output) => {
+            let status: UiStatus = skep_client::get("/skep/ui").await?;
+            let json = feature_status_from(&status, "is_served")?;
+            output.format.print(json, |_| format_status(&status))?;
+        }
         UiCommand::Off => {
             skep_client::post::<IgnoredAny>("/skep/ui", &SetUi::default()).await?;
             say!("the dashboard is off");

@@ -17,6 +17,7 @@ use skep_model::{Flow, FlowEnd, Role};
 use tokio::time::{Instant, timeout_at};
 
 use self::suggest::Suggestions;
+use super::json_output::{TimeFormat, with_rfc3339};
 use super::service_lookup::with_suggestion;
 use super::tables::table;
 
@@ -142,7 +143,10 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         }
         match (options.format, options.follow) {
             _ if options.suggest => suggestions.add(&flow),
-            (Format::Json, _) => terminal::stream_line(&String::from_utf8_lossy(&line)),
+            (Format::Json, _) => {
+                let json: Value = serde_json::from_slice(&line)?;
+                terminal::stream_line(&with_rfc3339(&json, TimeFormat::UnixNanoseconds)?.to_string());
+            }
             (Format::Table, true) => terminal::stream_line(&format_flow(&flow)),
             (Format::Table, false) => totals.add(flow),
         }

@@ -4,8 +4,9 @@ mod deny;
 
 use clap::Subcommand;
 use skep_client::output::{Format, Output};
-use skep_model::api::ingress::{SetAllowList, SetIpv6};
+use skep_model::api::ingress::{Ipv6Status, SetAllowList, SetIpv6};
 
+use super::json_output::feature_status_from;
 use super::tables;
 
 pub const IPV6_ENDPOINT: &str = "/skep/ingress/ipv6";
@@ -85,9 +86,9 @@ async fn ipv6(command: Ipv6Command) -> anyhow::Result<()> {
         Ipv6Command::On => true,
         Ipv6Command::Off => false,
         Ipv6Command::Status(output) => {
-            return output
-                .format
-                .print(&skep_client::get(IPV6_ENDPOINT).await?, tables::ingress_ipv6);
+            let status: Ipv6Status = skep_client::get(IPV6_ENDPOINT).await?;
+            let json = feature_status_from(&status, "enabled")?;
+            return output.format.print(json, |_| tables::ingress_ipv6(&status));
         }
     };
     let response = skep_client::post(IPV6_ENDPOINT, &SetIpv6 { enabled }).await?;

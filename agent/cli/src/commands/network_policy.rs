@@ -8,6 +8,7 @@ use skep_model::NetworkIsolation;
 use skep_model::api::policy::{PolicyList, SetIsolation};
 use skep_model::policy::ISOLATE_LABEL;
 
+use super::json_output::feature_status;
 use super::tables::table;
 
 const POLICY_ENDPOINT: &str = "/skep/policy";
@@ -72,9 +73,10 @@ pub async fn isolate(command: IsolateCommand) -> anyhow::Result<()> {
         IsolateCommand::Status(output) => {
             let mut list: PolicyList = skep_client::get(POLICY_ENDPOINT).await?;
             list.rules.retain(|rule| rule.label == ISOLATE_LABEL);
+            let json = feature_status(&list, !list.rules.is_empty())?;
             output
                 .format
-                .print(&list, |list| format_list(list, "no network is isolated"))
+                .print(json, |_| format_list(&list, "no network is isolated"))
         }
     }
 }

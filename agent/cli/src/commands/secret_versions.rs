@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
+use serde_json::{Value, json};
 use skep_client::escape;
 use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::secrets::{ContentRequest, ContentResponse, ContentVersion};
 use skep_orchestrator::duration_format::format_age;
 
+use super::suggestions::Kind;
 use super::tables::{join_or, render_table};
 
 #[derive(Debug, Subcommand)]
@@ -59,6 +61,11 @@ impl Target {
         let collection = if self.config { "configs" } else { "secrets" };
         format!("/skep/{collection}/{}", escape(&self.name))
     }
+
+    async fn suggest<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<T> {
+        let kind = if self.config { Kind::Config } else { Kind::Secret };
+        kind.suggest(&self.name, result).await
+    }
 }
 
 /// # Errors
@@ -69,8 +76,10 @@ pub async fn run(command: SecretCommand) -> anyhow::Result<()> {
         SecretCommand::Revoke(target) => update(&target, Vec::new(), true).await,
         SecretCommand::Version { command } => {
             let VersionCommand::Ls { target, output } = command;
-            let versions: Vec<ContentVersion> = skep_client::get(&target.path()).await?;
-            output.format.print(versions.as_slice(), format_versions)
+            let versions: Vec<ContentVersion> =
+                target.suggest(skep_client::get(&target.path()).await).await?;
+            let json = Vec::from_iter(versions.iter().map(version_json));
+            output.format.print(json, |_| format_versions(&versions))
         }
     }
 }
@@ -95,7 +104,8 @@ async fn update(target: &Target, data: Vec<u8>, revoke: bool) -> anyhow::Result<
         roll_out: true,
         revoke,
     };
-    let response: ContentResponse = skep_client::post(&target.path(), &request).await?;
+    let response = skep_client::post::<ContentResponse>(&target.path(), &request).await;
+    let response = target.suggest(response).await?;
     let name = &target.name;
     match response.changed {
         true => say!("{name} has the new content"),
@@ -108,6 +118,15 @@ async fn update(target: &Target, data: Vec<u8>, revoke: bool) -> anyhow::Result<
         say!("updating {service}: 'docker service ps {service}' shows the progress");
     }
     Ok(())
+}
+
+/// The response has the field names of Docker's API, and the commands print theirs in snake case.
+fn version_json(version: &ContentVersion) -> Value {
+    json!({
+        "replaced_seconds_ago": version.replaced_seconds_ago,
+        "services": version.services,
+        "rollbacks": version.rollbacks,
+    })
 }
 
 fn format_versions(versions: &[ContentVersion]) -> String {

@@ -11,6 +11,7 @@ use skep_host::{say, say_error};
 use skep_model::api::net::{Encryption, RekeyResponse, SetEncryption, Tunnel};
 
 use super::join_token::{self, TokenCommand};
+use super::json_output::feature_status_from;
 use super::{restore, tables};
 
 /// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
@@ -68,9 +69,9 @@ async fn encrypt(command: EncryptCommand) -> anyhow::Result<()> {
         EncryptCommand::On => (true, false),
         EncryptCommand::Off { allow_public } => (false, allow_public),
         EncryptCommand::Status(output) => {
-            return output
-                .format
-                .print(&skep_client::get(endpoint).await?, format_encryption);
+            let status: Encryption = skep_client::get(endpoint).await?;
+            let json = feature_status_from(&status, "always")?;
+            return output.format.print(json, |_| format_encryption(&status));
         }
     };
     let response = skep_client::post(endpoint, &SetEncryption { always, allow_public }).await?;

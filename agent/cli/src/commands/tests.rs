@@ -28,7 +28,7 @@ All commands follow these rules:
 4. `ls`, `status` and reports such as `ps` and `flows` change nothing, and accept `--format json`.
 5. `--yes` (`-y`) skips a confirmation, and `--detach` (`-d`) does not wait.
 
-On a terminal, tables wrap at 120 columns. In a pipe, each row is one line. Scripts should read the JSON, which has exact times.
+On a terminal, tables wrap at 120 columns. In a pipe, each row is one line. Scripts should read the JSON: its times are in RFC 3339, and the `status` of a feature has the field `on`. There are no Go templates; use `jq`.
 
 These options go before the command, and [select a remote host](../guides/ci-cd.md#run-skep-remotely):
 ";

@@ -24,6 +24,7 @@ use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
 pub use self::replication::ReplicationCommand;
+use super::json_output::{TimeFormat, with_rfc3339};
 use super::stats::format_bytes;
 use super::tables::{join_or, render_table, text_or};
 
@@ -149,8 +150,9 @@ pub enum JobCommand {
 pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {
-            let volumes = skep_client::get_from_nodes("/skep/volumes").await?;
-            output.format.print(volumes, table)?;
+            let volumes: VolumeList = skep_client::get_from_nodes("/skep/volumes").await?;
+            let json = with_rfc3339(&volumes, TimeFormat::UnixSeconds)?;
+            output.format.print(json, |_| table(volumes))?;
         }
         VolumeCommand::Inspect { volume, .. } => {
             let found: Value =
@@ -197,7 +199,8 @@ async fn backup(command: BackupCommand) -> anyhow::Result<()> {
         BackupCommand::Create(which) => backups::save(which).await,
         BackupCommand::Ls { volume, output } => {
             let backups = backups::fetch_all(volume.as_deref()).await?;
-            output.format.print_unsorted(backups, backups::format_backups)
+            let json = with_rfc3339(&backups, TimeFormat::UnixNanoseconds)?;
+            output.format.print(json, |_| backups::format_backups(backups))
         }
         BackupCommand::Test { which, choice } => backups::test(which, choice).await,
         BackupCommand::Prune => {
@@ -211,7 +214,7 @@ async fn job(command: JobCommand) -> anyhow::Result<()> {
     match command {
         JobCommand::Ls(output) => {
             let (moves, jobs) = (moves::fetch_all().await?, jobs::fetch_all().await?);
-            let listing = json!({"moves": moves, "jobs": jobs});
+            let listing = with_rfc3339(&json!({"moves": moves, "jobs": jobs}), TimeFormat::UnixSeconds)?;
             output.format.print(listing, |_| {
                 let tables = [move_format::moves(moves), jobs::format_jobs(jobs)];
                 let tables = Vec::from_iter(tables.into_iter().flatten());

@@ -6,11 +6,13 @@
 //! and disks without a cluster (`agent/storage/tests/folders/`).
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 use serde_json::Value;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, wait};
 
 use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, wait_for_text};
+use super::replication::last_change;
 
 const FILE: &str = "/var/lib/docker/volumes/data/_data/file";
 /// The nodes' own disks are too small to receive anything.
@@ -27,12 +29,12 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 }
 
 /// The time of the copy's newest change.
-fn changed_at(manager: &Node) -> Result<Option<i64>> {
+fn changed_at(manager: &Node) -> Result<Option<Timestamp>> {
     let all: Value = serde_json::from_str(&skep(manager, "volume replication status --format json")?)?;
-    Ok(all["replications"][0]["standby"]["times"]["changed_at"].as_i64())
+    last_change(&all["replications"][0])
 }
 
-fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
+fn wait_for_change(manager: &Node, known: Option<Timestamp>) -> Result<Option<Timestamp>> {
     let found = wait::every(POLL_INTERVAL, "a change in the copy", BACKUP_TIMEOUT, || {
         let now = changed_at(manager)?;
         ensure!(now > known, "{}", skep(manager, "volume replication status")?);

@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use skep_tests::{Node, swarm, wait};
@@ -27,16 +28,21 @@ fn now_ns() -> Result<i64> {
         .try_into()?)
 }
 
+/// Returns the time of the copy's newest change, from a row of `skep volume replication status`.
+pub fn last_change(row: &Value) -> Result<Option<Timestamp>> {
+    let text = row["standby"]["times"]["changed_at"].as_str();
+    Ok(text.map(str::parse::<Timestamp>).transpose()?)
+}
+
 /// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and
 /// its standby node.
 fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
     let confirmed = fixture.confirmed()?;
-    let since = now_ns()?;
+    let since = Timestamp::now();
     let (row, _) = wait::every(POLL_INTERVAL, "a new recovery point", BACKUP_TIMEOUT, || {
         let all: Value = serde_json::from_str(&skep(manager, "volume replication status --format json")?)?;
         let row = &all["replications"][0];
-        let changed_at = row["standby"]["times"]["changed_at"].as_i64();
-        ensure!(changed_at > Some(since), "{all}");
+        ensure!(last_change(row)? > Some(since), "{all}");
         Ok(Some(row.clone()))
     })?;
     let standby = fixture.nodes().iter().find(|node| row["to"] == node.name());
@@ -105,8 +111,7 @@ fn go_back(fixture: &Fixture) -> Result<()> {
         listed.matches(&format!(" ago on {}", standby.name())).count() == DATABASES.len(),
         "{listed}"
     );
-    let changed_at = row["standby"]["times"]["changed_at"].as_i64();
-    let at = changed_at.context("no recovery point")? / 1_000_000_000;
+    let at = last_change(&row)?.context("no recovery point")?.as_second();
     let at = primary
         .exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?
         .ok()?;

@@ -40,7 +40,8 @@ fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
         let all: Value =
             serde_json::from_str(&manager.skep(&["volume", "replication", "status", "--format", "json"])?)?;
         let held = &all["replications"][0]["standby"];
-        let at = held["times"]["newest_at"].as_f64().unwrap_or(0.0) / 1e9;
+        let at: jiff::Timestamp = held["times"]["newest_at"].as_str().unwrap_or_default().parse()?;
+        let at = at.as_duration().as_secs_f64();
         ensure!(at > since, "{all}");
         Ok(Some((at, held["pause_ms"].as_f64().unwrap_or(0.0) / 1e3)))
     });
