@@ -156,7 +156,11 @@ fn summary_rows(status: &Status) -> Vec<String> {
         versions.push_str(&format!(", Docker {engine}"));
     }
     facts.add_row(["versions", &versions]);
-    facts.lines().map(|line| line.trim_end().to_string()).collect()
+    facts
+        .to_string()
+        .lines()
+        .map(|line| line.trim_end().to_string())
+        .collect()
 }
 
 /// The extra output of `--all`.

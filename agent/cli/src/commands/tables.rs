@@ -1,9 +1,11 @@
 //! Helpers that all commands use to format tables. Also formats the output of `skep config`, `floating-ip`,
 //! `ingress`, `net` and `swarm`. Many of the values come from `agent/node/src/daemon/status_endpoints.rs`.
 
+mod layout;
+
 use std::io::{IsTerminal, stdout};
 
-use comfy_table::{ContentArrangement, Row, Table, presets};
+use comfy_table::Row;
 use jiff::Timestamp;
 use skep_model::api::ingress::{AllowLists, FloatingIpInfo, FloatingIpStatus, Ipv6Status, ProviderInfo};
 use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
@@ -11,8 +13,8 @@ use skep_model::api::setting::Setting;
 use skep_model::api::tokens::TokenInfo;
 use skep_orchestrator::duration_format::format_age;
 
-/// The max width of a table on a terminal, in columns.
-const MAX_WIDTH: u16 = 120;
+use self::layout::Table;
+
 const NO_ADDRESS: &str = "no floating IP: add one with 'skep floating-ip add ADDRESS/PREFIX'";
 
 pub fn drops(response: &Drops) -> String {
@@ -200,28 +202,16 @@ pub fn join_or(values: &[String], none: &str) -> String {
 /// Formats a table. Returns `None` if there are no rows.
 pub fn render_table(header: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> Option<String> {
     let mut table = table(header);
-    table.add_rows(rows);
+    for row in rows {
+        table.add_row(row);
+    }
     (!table.is_empty()).then(|| table.to_string())
 }
 
 /// Returns an empty table. On a terminal, long cells wrap. In a pipe, each row stays on one line, so that
 /// `grep` and `awk` work.
 pub fn table(header: &[&str]) -> Table {
-    new_table(header, stdout().is_terminal())
-}
-
-fn new_table(header: &[&str], wraps: bool) -> Table {
-    let mut table = Table::new();
-    if wraps {
-        table
-            .set_content_arrangement(ContentArrangement::Dynamic)
-            .set_width(MAX_WIDTH);
-    }
-    table.load_style(presets::NOTHING);
-    if !header.is_empty() {
-        table.set_header(header);
-    }
-    table
+    Table::new(header, stdout().is_terminal())
 }
 
 #[cfg(test)]
@@ -334,22 +324,6 @@ mod tests {
         ] {
             assert_eq!(relative_to(now, text), expected);
         }
-    }
-
-    #[test]
-    fn long_cells_wrap_only_on_a_terminal() {
-        let render = |wraps| {
-            let mut table = new_table(&["NAME", "NOTE"], wraps);
-            table.add_row(["shop_data", &"the disk is full; ".repeat(20)]);
-            table.to_string()
-        };
-        let wrapped = render(true);
-        assert!(wrapped.lines().all(|line| line.len() <= 120), "{wrapped}");
-        assert!(
-            wrapped.contains("shop_data") && wrapped.matches("full").count() == 20,
-            "{wrapped}"
-        );
-        assert_eq!(render(false).lines().count(), 2);
     }
 
     fn words(line: &str) -> String {

@@ -267,7 +267,8 @@ pub fn format_results(results: &Results) -> String {
     for node in &results.nodes {
         table.add_row(results.row(node));
     }
-    let mut parts = vec![table.trim_fmt(), results.untested()];
+    let table = Vec::from_iter(table.to_string().lines().map(str::trim_end)).join("\n");
+    let mut parts = vec![table, results.untested()];
     let failures = results.failures();
     if failures.is_empty() {
         parts.push("all tests passed".to_string());
