@@ -116,6 +116,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         node.status.state == NodeState::Ready && node.spec.availability() == Availability::Active
     });
     let name = |node: &Node| node.description.hostname.clone();
+    nodes.sort_by_key(name);
     let mut results = Results {
         nodes: nodes.iter().map(name).collect(),
         has_egress_target: egress.is_some(),
