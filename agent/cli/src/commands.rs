@@ -47,6 +47,7 @@ pub mod socket_switch;
 pub mod stack;
 pub mod stats;
 pub mod status;
+mod suggestions;
 pub mod swarm;
 mod tables;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use skep_model::api::policy::{PolicyList, SetIsolation};
 use skep_model::policy::ISOLATE_LABEL;
 
 use super::json_output::feature_status;
+use super::suggestions::Kind;
 use super::tables::table;
 
 const POLICY_ENDPOINT: &str = "/skep/policy";
@@ -83,7 +84,8 @@ pub async fn isolate(command: IsolateCommand) -> anyhow::Result<()> {
 
 async fn set_isolation(network: &str, request: SetIsolation) -> anyhow::Result<()> {
     let path = format!("/skep/networks/{}/isolation", escape(network));
-    let SetIsolation { isolation, .. } = skep_client::post(&path, &request).await?;
+    let response = skep_client::post::<SetIsolation>(&path, &request).await;
+    let SetIsolation { isolation, .. } = Kind::Network.suggest(network, response).await?;
     let Some(isolation) = isolation else {
         say!("network {network} is not isolated");
         return Ok(());

@@ -7,9 +7,8 @@ use serde_json::Value;
 use skep_client::json_accessors::text;
 use skep_model::STACK_LABEL;
 use skep_model::api::containers::ContainerInfo;
-use strsim::osa_distance;
 
-const MAX_SUGGESTIONS: usize = 3;
+use super::suggestions::{did_you_mean, is_similar};
 
 struct Service {
     id: String,
@@ -82,18 +81,8 @@ impl Services {
         });
         let stacks = self.0.iter().filter_map(|service| service.stack.clone());
         similar.extend(stacks.filter(|stack| stack != name && slot.is_empty() && is_similar(name, stack)));
-        let similar = similar.iter().take(MAX_SUGGESTIONS);
-        let similar: Vec<String> = similar.map(|name| format!("{name}{slot}")).collect();
-        match similar.is_empty() {
-            true => error,
-            false => anyhow!("{error:#} (did you mean {}?)", similar.join(" or ")),
-        }
+        did_you_mean(error, similar.iter().map(|name| format!("{name}{slot}")))
     }
-}
-
-/// Allows one typing error, and a second one in a long name.
-fn is_similar(typed: &str, name: &str) -> bool {
-    osa_distance(typed, name) <= if typed.len() < 10 { 1 } else { 2 }
 }
 
 /// Adds similar names to the error of a request for an unknown service or task.

@@ -8,6 +8,8 @@ use skep_client::get;
 use skep_compose::export;
 use skep_host::{say, say_error};
 
+use super::suggestions::Kind;
+
 #[derive(Debug, Subcommand)]
 pub enum StackCommand {
     /// Build and deploy a Compose project, and wait until it runs
@@ -28,7 +30,7 @@ pub async fn run(command: StackCommand) -> anyhow::Result<()> {
     match command {
         StackCommand::Deploy(options) => skep_compose::run(&options).await,
         StackCommand::Rollback(options) => skep_compose::roll_back(&options).await,
-        StackCommand::Export { stack } => print_export(&stack).await,
+        StackCommand::Export { stack } => Kind::Stack.suggest(&stack, print_export(&stack).await).await,
     }
 }
 

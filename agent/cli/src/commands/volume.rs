@@ -26,6 +26,7 @@ use skep_volume::leases::watchdog;
 pub use self::replication::ReplicationCommand;
 use super::json_output::{TimeFormat, with_rfc3339};
 use super::stats::format_bytes;
+use super::suggestions::Kind;
 use super::tables::{join_or, render_table, text_or};
 
 #[derive(Debug, Subcommand)]
@@ -145,9 +146,39 @@ pub enum JobCommand {
     },
 }
 
+impl VolumeCommand {
+    /// The volume that the command names.
+    fn volume(&self) -> Option<&str> {
+        match self {
+            Self::Inspect { volume, .. } | Self::Rm { volume, .. } | Self::Forget { volume } => Some(volume),
+            Self::Move(options) => options.volume.as_deref(),
+            Self::Failover(options) => options.volume.as_deref(),
+            Self::Choose(options) => Some(&options.volume),
+            Self::Restore { which, .. }
+            | Self::Backup {
+                command: BackupCommand::Create(which) | BackupCommand::Test { which, .. },
+            } => Some(which.volume()),
+            _ => None,
+        }
+    }
+}
+
 /// # Errors
 /// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
+    // The suggestions are for names, not for directories.
+    let volume = command
+        .volume()
+        .filter(|name| !name.starts_with('/'))
+        .map(String::from);
+    let result = execute(command).await;
+    match volume {
+        Some(volume) => Kind::Volume.suggest(&volume, result).await,
+        None => result,
+    }
+}
+
+async fn execute(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {
             let volumes: VolumeList = skep_client::get_from_nodes("/skep/volumes").await?;

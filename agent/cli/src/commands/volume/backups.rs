@@ -43,7 +43,7 @@ pub struct BackupSelector {
 }
 
 impl VolumeSelector {
-    fn volume(&self) -> &str {
+    pub fn volume(&self) -> &str {
         self.volume.trim_end_matches('/')
     }
 

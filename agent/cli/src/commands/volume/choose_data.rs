@@ -14,7 +14,7 @@ use super::jobs::request;
 #[derive(Debug, clap::Args)]
 pub struct ChooseOptions {
     /// The volume's name, or its id if several volumes have that name
-    volume: String,
+    pub volume: String,
     /// node:NODE, copy, backup, backup:ID or empty. Without it, the candidates are listed
     candidate: Option<String>,
     /// Do not prompt for confirmation

@@ -24,7 +24,7 @@ pub struct MoveOptions {
     /// The name of a volume, or a directory listed in the label skep.volume.bind-mounts. Without it,
     /// everything on --from moves
     #[arg(required_unless_present = "from")]
-    volume: Option<String>,
+    pub volume: Option<String>,
     /// The node that gets the data [default: the suitable node with the most free disk space]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,

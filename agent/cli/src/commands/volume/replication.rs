@@ -51,7 +51,7 @@ pub struct FailoverOptions {
     /// The name of a volume, or a directory listed in the label skep.volume.bind-mounts. Without it, all
     /// volumes of --from
     #[arg(required_unless_present = "from")]
-    volume: Option<String>,
+    pub volume: Option<String>,
     /// The node that is down
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
