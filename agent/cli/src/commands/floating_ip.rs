@@ -1,6 +1,7 @@
 //! `skep floating-ip`: adds, lists, moves and removes floating IPs. Sets how long `move` waits for the target
 //! node to take over. The table columns are in `tables.rs`.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -22,6 +23,8 @@ use super::tables;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take to reassign the floating IP after the node has become active.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `add` and `rm` wait until this node has received the change.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
@@ -110,6 +113,7 @@ async fn add(address: &str, interface: Option<String>, constraints: Vec<String>)
     };
     let added: FloatingIpAdded = skep_client::post("/skep/floating-ips", &request).await?;
     say!("{}", added.address.as_deref().unwrap_or(address));
+    wait_until_listed(address, true).await;
     if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
         say_error!(
             "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
@@ -124,7 +128,10 @@ async fn remove(addresses: &[String]) -> anyhow::Result<()> {
     for address in addresses {
         let path = format!("/skep/floating-ips/{}", escape(address));
         match skep_client::delete::<IgnoredAny>(&path).await {
-            Ok(_) => say!("{address}"),
+            Ok(_) => {
+                say!("{address}");
+                wait_until_listed(address, false).await;
+            }
             Err(error) => failed.push(format!("{error:#}")),
         }
     }
@@ -132,6 +139,35 @@ async fn remove(addresses: &[String]) -> anyhow::Result<()> {
         bail!("{}", failed.join("\nskep: "));
     }
     Ok(())
+}
+
+/// Waits until `ls` shows a change. `ls` reads this node's assignments, so that it works without a manager,
+/// and those follow the managers' state with a delay. The change is stored, so a failure only warns.
+async fn wait_until_listed(address: &str, should_be_listed: bool) {
+    if let Err(error) = poll_list(address, should_be_listed, fetch_floating_ips).await {
+        say_error!("the change is stored, but 'skep floating-ip ls' may not show it yet: {error:#}");
+    }
+}
+
+async fn poll_list(
+    address: &str,
+    should_be_listed: bool,
+    fetch: impl AsyncFn() -> anyhow::Result<Vec<FloatingIpStatus>>,
+) -> anyhow::Result<()> {
+    let ip = address.split_once('/').map_or(address, |(ip, _)| ip);
+    // The list has the canonical form of an IPv6 address.
+    let ip = ip
+        .parse::<IpAddr>()
+        .map_or_else(|_| ip.to_string(), |ip| ip.to_string());
+    let listed = async {
+        while find_row(&fetch().await?, &ip).is_some() != should_be_listed {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(PROPAGATION_TIMEOUT, listed)
+        .await
+        .context("this node has not received it")?
 }
 
 async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {
@@ -236,6 +272,20 @@ mod tests {
         assert_eq!(nodes, ["node.role==worker", "node.labels.a!=b"]);
         assert!(parse("rm").unwrap_err().contains("<ADDRESSES>..."));
         assert!(parse("move 192.0.2.9").unwrap_err().contains("--to <NODE>"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_awaited_until_the_timeout() {
+        let arrives_at = tokio::time::Instant::now() + PROPAGATION_TIMEOUT / 2;
+        let has_arrived = || tokio::time::Instant::now() >= arrives_at;
+        let fetch = async || {
+            let row = has_arrived().then(|| from_json::<FloatingIpStatus>(json!({"address": "2001:db8::9"})));
+            anyhow::Ok(Vec::from_iter(row))
+        };
+        poll_list("2001:DB8:0::9/64", true, &fetch).await.unwrap();
+        assert!(has_arrived());
+        poll_list("2001:db8::8", false, &fetch).await.unwrap();
+        assert!(poll_list("2001:db8::9", false, &fetch).await.is_err());
     }
 
     #[test]
