@@ -4,7 +4,7 @@
 
 use std::io::stdin;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use serde_json::json;
 use skep_acme::core::names::object_name;
@@ -85,11 +85,7 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
         }
         AlertCommand::Ls(output) => output.format.print(&fetch_status().await?, format_status),
         AlertCommand::Off => {
-            let found = webhook_secret_ids().await?;
-            if found.is_empty() {
-                bail!("alerts are off already");
-            }
-            labeled_secrets::remove(found).await?;
+            labeled_secrets::remove(webhook_secret_ids().await?).await?;
             say!("alerts are off");
             Ok(())
         }

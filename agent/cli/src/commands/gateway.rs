@@ -314,7 +314,8 @@ async fn wait_until_running() -> anyhow::Result<()> {
 
 async fn off() -> anyhow::Result<()> {
     let Some(service) = find_service().await? else {
-        bail!("the gateway is off already");
+        say!("the gateway is off already");
+        return Ok(());
     };
     skep_client::delete::<IgnoredAny>(&format!("/services/{}", text(&service["ID"]))).await?;
     say!("the gateway is off; its settings and middlewares are kept");
