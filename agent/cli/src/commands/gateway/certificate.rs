@@ -183,6 +183,9 @@ fn parse_acme_json(text: &str) -> anyhow::Result<Vec<(String, String)>> {
 /// others.
 async fn import(file: &Path) -> anyhow::Result<()> {
     let entries = parse_acme_json(&read(file)?).with_context(|| file.display().to_string())?;
+    if entries.is_empty() {
+        bail!("{} has no certificates", file.display());
+    }
     let mut failed = 0;
     for (chain, key) in &entries {
         match bundle(chain, key) {
