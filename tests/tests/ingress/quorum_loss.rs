@@ -2,6 +2,7 @@
 //! working. A dead container must stop getting traffic, and a floating IP must still be able to move.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +11,7 @@ use skep_tests::suite::{Test, slow};
 use skep_tests::{SessionKind, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::fixture::{ADDRESS, Fixture, entry};
+use super::fixture::{ADDRESS, Fixture};
 use super::sessions::{SessionGroup, check_sessions};
 
 pub const TESTS: &[Test<Fixture>] = &[slow(
@@ -142,13 +143,20 @@ fn a_dead_container_leaves_the_tables(fixture: &Fixture, victim: &swarm::TaskCon
     Ok(())
 }
 
+/// Only two of five agents run while this one is stopped, so the next node's lease ends within a second. The test
+/// therefore reads the handover from a log.
 fn an_agent_that_stops_hands_over(fixture: &Fixture) -> Result<()> {
     let active = fixture.active_node(fixture.node(3), ADDRESS)?;
-    active.stop_agent(Signal::SIGTERM)?;
     let observer = fixture.other_than(&[active.number()])?;
-    until("a new active node", DEFAULT_TIMEOUT, || {
-        Ok((fixture.active_node(observer, ADDRESS)?.number() != active.number()).then_some(()))
+    let handovers = || -> Result<usize> {
+        let log = fs::read(observer.log("agent"))?;
+        Ok(String::from_utf8_lossy(&log).matches("handed over by").count())
+    };
+    let before = handovers()?;
+    active.stop_agent(Signal::SIGTERM)?;
+    until("a handover", DEFAULT_TIMEOUT, || {
+        Ok((handovers()? > before).then_some(()))
     })?;
-    println!("    then {:?}", entry(observer, ADDRESS)?);
-    active.start_agent()
+    active.start_agent()?;
+    fixture.wait_for_response(ADDRESS, 8085)
 }
