@@ -5,9 +5,9 @@
 //! is a host directory that a service label declares as a volume. Its marker is in its parent directory.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
@@ -22,6 +22,8 @@ use skep_orchestrator::volume_data::bind_mounts::is_dir;
 /// kept when the node leaves its swarm.
 const DIR_INDEX: &str = "skep-bind-mounts";
 const MAX_MARKER_SIZE: u64 = 16 << 10;
+/// Markers are padded to a multiple of this size, so that a higher version does not change the file's length.
+const SECTOR_SIZE: usize = 512;
 
 /// Serializes writes, because writers of one marker share a temporary file.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
@@ -55,15 +57,41 @@ pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError
 
 /// Writes the marker, and syncs it to disk. Keeps a higher version of the same generation, because the
 /// managers may know that version already.
+///
+/// On a full disk, a new version overwrites the file in place, so that backups and replication go on.
 pub fn write(marker: &VolumeMarker, live: &Path) -> Result<(), FileError> {
     let _writing = WRITE_LOCK.lock();
     let path = path(&marker.name, live);
     let stored = read(&marker.name, live)?.filter(|stored| stored.satisfies(marker));
-    let marker = VolumeMarker {
+    let mut content = json!(VolumeMarker {
         version: stored.map_or(marker.version, |stored| stored.version),
         ..marker.clone()
+    })
+    .to_string()
+    .into_bytes();
+    content.resize(content.len().next_multiple_of(SECTOR_SIZE), b' ');
+    let is_full =
+        |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    let written = match disk::replace(&path, &content) {
+        Err(error) if is_full(&error) => overwrite(&path, &content).unwrap_or(Err(error)),
+        written => written,
     };
-    disk::replace(&path, json!(marker).to_string().as_bytes()).on_file("write", &path)
+    written.on_file("write", &path)
+}
+
+/// Overwrites a file of one sector, which a disk writes atomically. Returns `None` if `path` is no such file.
+fn overwrite(path: &Path, content: &[u8]) -> Option<io::Result<()>> {
+    let mut options = File::options();
+    let file = options
+        .write(true)
+        .custom_flags(O_NOFOLLOW | O_NONBLOCK)
+        .open(path)
+        .ok()?;
+    let metadata = file.metadata().ok()?;
+    // A user who owns the directory could link another file there.
+    let is_marker = metadata.is_file() && metadata.nlink() == 1 && metadata.len() == SECTOR_SIZE as u64;
+    (is_marker && content.len() == SECTOR_SIZE)
+        .then(|| file.write_all_at(content, 0).and_then(|()| file.sync_data()))
 }
 
 pub fn remove(volume: &str, live: &Path) -> Result<(), FileError> {
@@ -154,6 +182,19 @@ mod tests {
         write(&second, &live).unwrap();
         write(&first, &live).unwrap();
         assert_eq!(read("db", &live).unwrap(), Some(second));
+    }
+
+    #[test]
+    fn only_a_marker_is_overwritten_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let live = dir.path().join("_data");
+        let (path, content) = (path("db", &live), [b' '; SECTOR_SIZE]);
+        assert!(overwrite(&path, &content).is_none());
+        marked("db", &live);
+        overwrite(&path, &content).unwrap().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), content);
+        fs::hard_link(&path, dir.path().join("other")).unwrap();
+        assert!(overwrite(&path, &content).is_none());
     }
 
     #[test]
