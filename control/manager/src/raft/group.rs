@@ -274,6 +274,17 @@ impl Group {
             .clone()
     }
 
+    /// Whether the node is a member under this Raft id. A member counts until its removal is committed, because
+    /// managers that lack the entry may still elect it.
+    pub fn is_member(&self, raft_id: u64, node_id: &NodeId) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [&metrics.membership_config, &metrics.committed_membership_config]
+            .into_iter()
+            .filter_map(|stored| stored.membership().get_node(&raft_id))
+            .any(|member| member.node_id == *node_id)
+    }
+
     /// Whether the group has voters other than this member.
     pub fn has_peers(&self) -> bool {
         self.membership().voter_ids().any(|id| id != self.raft_id)

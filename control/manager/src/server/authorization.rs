@@ -138,16 +138,10 @@ impl Authorizer {
     fn with_view<T>(&self, claims: &CertClaims, check: impl FnOnce(&View<'_>) -> T) -> T {
         let Subject { node_id, raft_id, .. } = &claims.subject;
         let state = self.group.state().borrow().clone();
-        let is_member = || {
-            let membership = self.group.membership();
-            membership
-                .get_node(raft_id)
-                .is_some_and(|m| m.node_id == *node_id)
-        };
         check(&View {
             state: &state,
             initial_roster: &self.initial_roster,
-            is_member: *raft_id != 0 && is_member(),
+            is_member: *raft_id != 0 && self.group.is_member(*raft_id, node_id),
             now: self.group.clock().now_s(),
         })
     }

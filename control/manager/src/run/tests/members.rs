@@ -163,6 +163,32 @@ async fn just_failed_manager_does_not_count_for_quorum() {
     stop_all([one, two, three]).await;
 }
 
+/// The others may not have the entry, and may elect the demoted manager. Only that leader can then repair the log.
+#[skep_sim_kernel::test]
+async fn demoted_manager_is_admitted_until_its_removal_is_committed() {
+    let [one, two, three] = three_managers().await;
+    let leader = one.running.group().membership().get_node(&1).unwrap().clone();
+    let mut client = two.running.group().peers().raft(&leader).unwrap();
+    let demoted = &two.running.identity.node_id;
+    one.set_role(demoted, Role::Worker).await.unwrap();
+    three.running.cut_off(true);
+    let group = one.running.group().clone();
+    let removal = openraft::ChangeMembers::RemoveVoters([2].into());
+    let pending = tokio::spawn(async move { group.change_members(removal).await });
+    until("the entry is appended", || voters(&one) == [1, 3]).await;
+    client.get_status(()).await.unwrap();
+
+    three.running.cut_off(false);
+    pending.await.unwrap().unwrap();
+    until("the commit is published", || {
+        !one.running.group().is_member(2, demoted)
+    })
+    .await;
+    let refusal = client.get_status(()).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::PermissionDenied);
+    stop_all([one, two, three]).await;
+}
+
 #[skep_sim_kernel::test]
 async fn swarm_recovers_from_failed_transfer() {
     let one = first_manager().await;
