@@ -73,7 +73,7 @@ fn main() -> ExitCode {
                 migrate_running_tasks::TESTS,
                 migrate_port_forwarding::TESTS,
                 replaced_programs::TESTS,
-                &volumes::disk_full::tests(),
+                volumes::disk_full::TESTS,
             ]
             .concat(),
         );

@@ -2,8 +2,8 @@
 //! the node with the data. Nothing may be lost, the task must go on, and the data must be able to leave the
 //! full disk.
 //!
-//! This test runs only with `SKEP_COPY_FAULTS`. CI fills the disk of a move's target (`cluster/volumes.rs`),
-//! and disks without a cluster (`agent/storage/tests/folders/`).
+//! Other tests fill the disk of a move's target (`cluster/volumes.rs`), and
+//! disks without a cluster (`agent/storage/tests/folders/`).
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
@@ -19,10 +19,9 @@ const FILE: &str = "/var/lib/docker/volumes/data/_data/file";
 const MOUNT_DISKS: &str = "cd /var/lib/docker; mkdir skep-standby; cp -a volumes /run/volumes
     for folder in skep-standby volumes; do mount -t tmpfs -o size=1g tmpfs $folder; done; cp -a /run/volumes/. volumes";
 
-pub fn tests() -> Vec<Test<()>> {
-    let test: Test<()> = slow("full_disks_of_standby_and_source_lose_nothing", |()| full_disks());
-    Vec::from_iter(std::env::var_os("SKEP_COPY_FAULTS").map(|_| test))
-}
+pub const TESTS: &[Test<()>] = &[slow("full_disks_of_standby_and_source_lose_nothing", |()| {
+    full_disks()
+})];
 
 fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
