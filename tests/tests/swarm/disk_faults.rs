@@ -123,7 +123,10 @@ fn manager_with_full_disk_waits_for_space(fixture: &Fixture) -> Result<()> {
     let mut names = Vec::new();
     on_a_small_disk(node, 16, || {
         // The agent has just started, which must not be reported as a fault of the other nodes.
-        let status = node.skep(&["status"])?;
+        let (status, _) = until("the manager to start", DEFAULT_TIMEOUT, || {
+            let status = node.skep(&["status"])?;
+            Ok(status.contains("reachable").then_some(status))
+        })?;
         ensure!(status.contains("3 of 3 reachable"), "{status}");
         swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
         let agent = node.agent()?.pid;
