@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
@@ -111,13 +111,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         api_shutdown.clone(),
     );
     let mut api = tokio::spawn(api);
-    let work = tokio::spawn(run_daemon(daemon.clone()));
-    let stop_work = work.abort_handle();
+    let mut work = tokio::spawn(run_daemon(daemon.clone()));
     let ended = tokio::select! {
         _ = terminate.recv() => Ok(None),
         _ = interrupt.recv() => Ok(None),
         ended = &mut api => Err(anyhow!("the API server ended: {ended:?}")),
-        joined = work => {
+        joined = &mut work => {
             let Err(panic) = joined;
             Err(anyhow::Error::from(panic))
         }
@@ -145,7 +144,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         tracing::warn!(error = %chain(&error), "remove the API socket");
     }
     let Some(data_root) = ended? else { return Ok(()) };
-    stop_work.abort();
+    // The task may be running on another thread, and would overwrite the status line.
+    work.abort();
+    let Err(stopped) = work.await;
+    ensure!(stopped.is_cancelled(), stopped);
     tracing::info!("{}", swarm_mode_message(&docker_socket));
     notify(&[NotifyState::Ready]);
     report_migration_only_status(None);
