@@ -115,8 +115,8 @@ macro_rules! with_maps {
                 /// The value is 1 until the first mesh flow needs a substitute (SNAT) client port. While it
                 /// is 1, lookups try only the client's real port.
                 NO_PORT_SNAT: Array<u32>, Fixed(1), Pinned;
-                /// One byte for each TCP port, followed by one for each UDP port. It is 1 if a flow to a VIP
-                /// may collide with a flow to a task's address there. See `port_collisions.rs`.
+                /// A flag for each TCP port, then for each UDP port. A port's flag is 1 if a flow to a VIP may
+                /// collide with a flow to a task's address. See `port_collisions.rs`.
                 COLLISION_PORTS: Array<[u8; 256]>, Fixed(512), Inherited;
                 DROPS: PerCpuArray<u64>, Fixed(DROP_SLOTS), Pinned;
                 COUNTERS: PerCpuArray<u64>, Fixed(COUNTER_SLOTS), Pinned;

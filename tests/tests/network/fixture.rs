@@ -83,7 +83,7 @@ impl Fixture {
         self.restart_at(self.node().address(), more)
     }
 
-    /// As [`Self::restart`], with this data path address.
+    /// Restarts the agent like [`Self::restart`], with `address` as its data path address.
     pub fn restart_at(&self, address: Ipv4Addr, more: &[&str]) -> Result<()> {
         let mut alone = self.alone.lock();
         self.sh(&format!("kill -9 {}", alone.pid))?;

@@ -39,7 +39,7 @@ pub fn late_mounts<'a>(services: &[&'a StackService], swarm: &Swarm) -> Vec<Late
         let mounts = container.mounts.iter();
         for mount in mounts.filter(|mount| !mount.volume.no_copy && is_new_volume(mount, swarm)) {
             let writes_first = |other: &StackService| {
-                // The same path of the same image fills the volume with the same files.
+                // A service that mounts the volume at the same path of the same image copies the same files.
                 let has_same_image = other.spec.task.container.image == container.image;
                 let copies_same =
                     |own: &Mount| has_same_image && own.target == mount.target && !own.volume.no_copy;

@@ -63,7 +63,7 @@ impl Status {
     }
 }
 
-/// What runs in which swarm. Each entry names the stacks and services that migrate together.
+/// The stacks and services in each swarm. Each entry names those that migrate together.
 #[derive(Serialize)]
 pub struct Placement {
     pub hosts: Vec<HostPlacement>,

@@ -51,8 +51,8 @@ impl From<Volume> for VolumeLocation {
     }
 }
 
-/// What [`Store::failed_precondition`] needs from the Docker Engine. Both queries are slow, so a caller with
-/// many volumes makes them once.
+/// The Docker Engine's responses that [`Store::failed_precondition`] needs. Both queries are slow, so a caller
+/// with many volumes makes them once.
 pub struct EngineSnapshot {
     pub data_root: PathBuf,
     /// The running containers that are not tasks.

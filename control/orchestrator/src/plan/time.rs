@@ -2,7 +2,7 @@
 //!
 //! A manager may lead before it has learned that its clock is ahead. The events that it records then seem to
 //! lie in the future. A delay after such an event starts again when a leader with the right time takes over.
-//! So a wrong clock neither skips a delay, nor adds more than the delay's own length.
+//! A wrong clock therefore never skips a delay, and at most doubles it.
 
 use skep_model::Timestamp;
 

@@ -19,7 +19,7 @@ pub enum Probe {
     NodeToMeshPort,
 }
 
-/// What a probe finds.
+/// The result of a probe.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
     /// The server sees this client address.

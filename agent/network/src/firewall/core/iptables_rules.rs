@@ -71,7 +71,7 @@ pub fn first_filter(forward: &str) -> Option<Chain> {
     may_block(Chain::Forward, forward).then_some(Chain::Forward)
 }
 
-/// What must happen to Skep's rules in FORWARD.
+/// A change to Skep's rules in FORWARD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForwardChange {
     Keep,

@@ -55,7 +55,7 @@ impl PolicyEvents {
         // The content does not matter, and the kernel discards the rest of a datagram.
         let receive = |mut socket: &Socket| socket.read(&mut [0; 1]);
         match socket.async_io(Interest::READABLE, receive).await {
-            // One listing serves all events that are queued.
+            // Discard the queued events, because the caller lists all policies anyway.
             Ok(_) => while receive(socket.get_ref()).is_ok() {},
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
             Err(error) => {
