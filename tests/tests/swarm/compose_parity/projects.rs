@@ -112,7 +112,7 @@ volumes:
   client: {depends_on: {api: {condition: service_healthy}}}
   slow:
     environment: {DELAY: 8}
-    healthcheck: {test: test -e /dev/shm/ready, interval: 2s, retries: 1}
+    healthcheck: {test: test -e /dev/shm/www, interval: 2s, retries: 1}
     volumes: [slow:/data]
     restart: always
 volumes: {slow: {}}",
