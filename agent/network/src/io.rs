@@ -2,6 +2,7 @@
 
 pub(crate) mod async_fd;
 pub mod namespace;
+pub(crate) mod netlink_socket;
 pub(crate) mod nft;
 pub(crate) mod nft_table;
 pub(crate) mod port_owner;

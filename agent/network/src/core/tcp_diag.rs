@@ -7,16 +7,15 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::netlink_message::{self, bytes_at, find_attribute};
 use super::proc_net_tcp::{LISTEN, SocketEntry};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_INFO: u16 = 2;
 const TIME_WAIT: u32 = 6;
-/// The sizes of `nlmsghdr`, `inet_diag_req_v2`, `inet_diag_msg` and `nlattr`.
-const HEADER_SIZE: usize = 16;
+/// The sizes of `inet_diag_req_v2` and `inet_diag_msg`.
 const REQUEST_SIZE: usize = 56;
 const SOCKET_SIZE: usize = 72;
-const ATTRIBUTE_HEADER_SIZE: usize = 4;
 
 /// An incoming TCP connection of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,18 +37,11 @@ pub struct Dump(Vec<(SocketEntry, Connection)>);
 
 /// Builds the request for all TCP sockets of an address family, such as `AF_INET`.
 pub fn request(family: u8) -> Vec<u8> {
-    let size = HEADER_SIZE + REQUEST_SIZE;
-    let flags = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
     let states: u32 = !(1 << TIME_WAIT);
-    let mut request = Vec::with_capacity(size);
-    request.extend((size as u32).to_ne_bytes());
-    request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-    request.extend(flags.to_ne_bytes());
-    request.resize(HEADER_SIZE, 0);
-    request.extend([family, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0]);
-    request.extend(states.to_ne_bytes());
-    request.resize(size, 0);
-    request
+    let mut body = vec![family, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0];
+    body.extend(states.to_ne_bytes());
+    body.resize(REQUEST_SIZE, 0);
+    netlink_message::request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)
 }
 
 impl Dump {
@@ -57,25 +49,11 @@ impl Dump {
     ///
     /// # Errors
     /// The kernel has refused the request, or the datagram is malformed.
-    pub fn add(&mut self, mut datagram: &[u8]) -> io::Result<bool> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed sock_diag message");
-        loop {
-            let size = u32_at(datagram, 0).ok_or_else(malformed)? as usize;
-            let kind = u16::from_ne_bytes(bytes_at(datagram, 4).ok_or_else(malformed)?);
-            let body = datagram.get(HEADER_SIZE..size).ok_or_else(malformed)?;
-            if kind != SOCK_DIAG_BY_FAMILY {
-                // Both `NLMSG_DONE` and `NLMSG_ERROR` begin with 0 or a negative errno.
-                return match i32::from_ne_bytes(bytes_at(body, 0).ok_or_else(malformed)?) {
-                    0 => Ok(true),
-                    code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
-                };
-            }
-            self.0.push(parse_socket(body).ok_or_else(malformed)?);
-            datagram = datagram.get(size.next_multiple_of(4)..).unwrap_or_default();
-            if datagram.is_empty() {
-                return Ok(false);
-            }
-        }
+    pub fn add(&mut self, datagram: &[u8]) -> io::Result<bool> {
+        netlink_message::read_response(datagram, SOCK_DIAG_BY_FAMILY, |body| {
+            self.0.push(parse_socket(body)?);
+            Some(())
+        })
     }
 
     /// Returns the connections that [`super::proc_net_tcp::Sockets::open_connections`] counts.
@@ -101,7 +79,7 @@ fn parse_socket(message: &[u8]) -> Option<(SocketEntry, Connection)> {
         unacknowledged: u32_at(message, 60)?,
         loopback: address.to_canonical().is_loopback(),
     };
-    let info = find_tcp_info(message.get(SOCKET_SIZE..)?);
+    let info = find_attribute(message.get(SOCKET_SIZE..)?, INET_DIAG_INFO);
     let idle_time = match info {
         // A FIN counts as one byte in either queue.
         _ if unread > 1 || socket.unacknowledged > 1 => Duration::ZERO,
@@ -120,21 +98,6 @@ fn parse_socket(message: &[u8]) -> Option<(SocketEntry, Connection)> {
     Some((socket, connection))
 }
 
-fn find_tcp_info(mut attributes: &[u8]) -> Option<&[u8]> {
-    loop {
-        let size = usize::from(u16::from_ne_bytes(bytes_at(attributes, 0)?));
-        let value = attributes.get(ATTRIBUTE_HEADER_SIZE..size)?;
-        if u16::from_ne_bytes(bytes_at(attributes, 2)?) == INET_DIAG_INFO {
-            return Some(value);
-        }
-        attributes = attributes.get(size.next_multiple_of(4)..)?;
-    }
-}
-
-fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
-}
-
 fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     bytes_at(bytes, offset).map(u32::from_ne_bytes)
 }
@@ -146,10 +109,10 @@ fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::netlink_message::ATTRIBUTE_HEADER_SIZE;
 
     fn message(kind: u16, body: &[u8]) -> Vec<u8> {
-        let size = (HEADER_SIZE + body.len()) as u32;
-        [&size.to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], body].concat()
+        netlink_message::request(kind, 0, body)
     }
 
     fn socket(state: u8, port: u16, queued: u32, [sent_ms, received_ms]: [u32; 2]) -> Vec<u8> {

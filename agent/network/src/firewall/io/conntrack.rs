@@ -2,19 +2,15 @@
 //! passes the current rules.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io;
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use skep_common::blocking::in_place;
 use skep_ebpf_loader::Tables;
 
 use crate::core::problems::Problems;
-use crate::firewall::core::conntrack::{Entry, list_request, read_response};
+use crate::firewall::core::conntrack::{list_request, read_response};
 use crate::firewall::core::stale_flows::{Change, Translation};
-
-/// The kernel limits the datagrams of a dump to this size (net/netlink/af_netlink.c `netlink_recvmsg`).
-const MAX_DATAGRAM_SIZE: usize = 32 << 10;
+use crate::io::netlink_socket::{self, exchange};
 
 #[derive(Debug, Default)]
 pub struct Conntrack {
@@ -44,41 +40,21 @@ impl Conntrack {
 }
 
 fn delete_stale(change: &Change<'_>) -> io::Result<()> {
-    let mut netlink = File::from(socket(
-        AddressFamily::Netlink,
-        SockType::Datagram,
-        SockFlag::SOCK_CLOEXEC,
-        SockProtocol::NetlinkNetFilter,
-    )?);
-    let mut buffer = vec![0; MAX_DATAGRAM_SIZE];
+    let socket = netlink_socket::open(libc::NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
-    exchange(&mut netlink, &mut buffer, &list_request(), |entry| {
-        if change.is_stale(entry.original, entry.reply) {
-            deletions.push(entry.delete_request());
-        }
+    exchange(&socket, &list_request(), |datagram| {
+        read_response(datagram, |entry| {
+            if change.is_stale(entry.original, entry.reply) {
+                deletions.push(entry.delete_request());
+            }
+        })
     })?;
     for request in deletions {
-        match exchange(&mut netlink, &mut buffer, &request, |_| {}) {
+        match exchange(&socket, &request, |datagram| read_response(datagram, |_| {})) {
             // The entry has expired meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }
     }
     Ok(())
-}
-
-/// Sends a request, and calls `visit` for each entry of the response.
-fn exchange(
-    netlink: &mut File,
-    buffer: &mut [u8],
-    request: &[u8],
-    mut visit: impl FnMut(Entry<'_>),
-) -> io::Result<()> {
-    netlink.write_all(request)?;
-    loop {
-        let size = netlink.read(buffer)?;
-        if read_response(&buffer[..size], &mut visit)? {
-            return Ok(());
-        }
-    }
 }

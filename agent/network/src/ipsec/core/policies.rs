@@ -10,10 +10,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::Tables;
 
+use crate::core::netlink_message::{self, bytes_at};
+
 const XFRM_MSG_NEWPOLICY: u16 = 0x13;
 const XFRM_MSG_GETPOLICY: u16 = 0x15;
-/// The size of `nlmsghdr`.
-const HEADER_SIZE: usize = 16;
 /// The offsets of fields in `xfrm_userpolicy_info`.
 const DESTINATION: usize = 0;
 const SOURCE: usize = 16;
@@ -57,41 +57,21 @@ pub fn cover_a_peer(policies: &[Selector], own: IpAddr, tables: &Tables) -> bool
 
 /// Builds the request for all policies.
 pub fn request() -> Vec<u8> {
-    let flags = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
-    let mut request = Vec::from((HEADER_SIZE as u32).to_ne_bytes());
-    request.extend(XFRM_MSG_GETPOLICY.to_ne_bytes());
-    request.extend(flags.to_ne_bytes());
-    request.resize(HEADER_SIZE, 0);
-    request
+    netlink_message::request(XFRM_MSG_GETPOLICY, libc::NLM_F_DUMP, &[])
 }
 
 /// Adds the policies in one datagram of the response. Returns whether it was the last one.
 ///
 /// # Errors
 /// The kernel has refused the request, or the datagram is malformed.
-pub fn read(mut datagram: &[u8], policies: &mut Vec<Selector>) -> io::Result<bool> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed xfrm message");
-    loop {
-        let size = u32::from_ne_bytes(bytes_at(datagram, 0).ok_or_else(malformed)?) as usize;
-        let kind = u16::from_ne_bytes(bytes_at(datagram, 4).ok_or_else(malformed)?);
-        let body = datagram.get(HEADER_SIZE..size).ok_or_else(malformed)?;
-        if kind != XFRM_MSG_NEWPOLICY {
-            // Both `NLMSG_DONE` and `NLMSG_ERROR` begin with 0 or a negative errno.
-            return match i32::from_ne_bytes(bytes_at(body, 0).ok_or_else(malformed)?) {
-                0 => Ok(true),
-                code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
-            };
+pub fn read(datagram: &[u8], policies: &mut Vec<Selector>) -> io::Result<bool> {
+    netlink_message::read_response(datagram, XFRM_MSG_NEWPOLICY, |body| {
+        let family = u16::from_ne_bytes(bytes_at(body, FAMILY)?);
+        if *body.get(DIRECTION)? < XFRM_POLICY_MAX && i32::from(family) == libc::AF_INET {
+            policies.push(read_selector(body)?);
         }
-        let direction = *body.get(DIRECTION).ok_or_else(malformed)?;
-        let family = u16::from_ne_bytes(bytes_at(body, FAMILY).ok_or_else(malformed)?);
-        if direction < XFRM_POLICY_MAX && i32::from(family) == libc::AF_INET {
-            policies.push(read_selector(body).ok_or_else(malformed)?);
-        }
-        datagram = datagram.get(size.next_multiple_of(4)..).unwrap_or_default();
-        if datagram.is_empty() {
-            return Ok(false);
-        }
-    }
+        Some(())
+    })
 }
 
 fn read_selector(body: &[u8]) -> Option<Selector> {
@@ -104,13 +84,10 @@ fn read_selector(body: &[u8]) -> Option<Selector> {
     })
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::netlink_message::HEADER_SIZE;
 
     /// Linux's message for the policy
     /// `src 192.168.50.0/24 dst 192.168.51.2/32 proto udp dport 4789 dir out action block`.

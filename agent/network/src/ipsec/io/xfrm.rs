@@ -1,22 +1,21 @@
 //! Talks to the kernel's IPsec framework through netlink. See `core/policies.rs`.
 
 use std::future::pending;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{NetlinkAddr, bind};
 use skep_host::error_format::chain;
-use socket2::{Domain, Socket, Type};
+use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::io::async_fd::register_readable;
+use crate::io::netlink_socket;
 use crate::ipsec::core::policies::{self, Selector};
 
 /// The bit mask of the netlink multicast group XFRMNLGRP_POLICY.
 const POLICY_GROUP: u32 = 1 << 3;
-/// The kernel limits the datagrams of a dump to this size (net/netlink/af_netlink.c `netlink_recvmsg`).
-const MAX_DATAGRAM_SIZE: usize = 32 << 10;
 
 /// Lists the host's policies.
 ///
@@ -24,17 +23,12 @@ const MAX_DATAGRAM_SIZE: usize = 32 << 10;
 /// When the kernel refuses.
 pub fn policies() -> io::Result<Vec<Selector>> {
     let mut found = Vec::new();
-    let Some(mut socket) = open()? else {
-        return Ok(found);
-    };
-    socket.write_all(&policies::request())?;
-    let mut buffer = vec![0; MAX_DATAGRAM_SIZE];
-    loop {
-        let size = socket.read(&mut buffer)?;
-        if policies::read(&buffer[..size], &mut found)? {
-            return Ok(found);
-        }
+    if let Some(socket) = open()? {
+        netlink_socket::exchange(&socket, &policies::request(), |datagram| {
+            policies::read(datagram, &mut found)
+        })?;
     }
+    Ok(found)
 }
 
 /// Reports changes of the policies. If its socket fails, it logs that and reports nothing more, so the owner
@@ -79,11 +73,7 @@ fn open_subscribed() -> io::Result<Option<AsyncFd<Socket>>> {
 
 /// Returns `None` if the kernel has no IPsec.
 fn open() -> io::Result<Option<Socket>> {
-    match Socket::new(
-        Domain::from(libc::AF_NETLINK),
-        Type::RAW,
-        Some(libc::NETLINK_XFRM.into()),
-    ) {
+    match netlink_socket::open(libc::NETLINK_XFRM) {
         Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => Ok(None),
         opened => opened.map(Some),
     }
