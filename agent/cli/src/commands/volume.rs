@@ -17,6 +17,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use skep_client::escape;
 use skep_client::output::Output;
+use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::api::volumes::{ReplicationInfo, VolumeInfo, VolumeList, VolumeRemoved};
 use skep_model::{SECOND, VolumeJobKind};
@@ -72,7 +73,13 @@ pub enum VolumeCommand {
     Choose(choose_data::ChooseOptions),
     /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No
     /// data is removed
-    Forget { volume: String },
+    Forget {
+        /// The volume's name
+        volume: String,
+        /// Do not prompt for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Back up volumes to S3 or to a directory
     Backup {
         #[command(subcommand)]
@@ -150,7 +157,9 @@ impl VolumeCommand {
     /// The volume that the command names.
     fn volume(&self) -> Option<&str> {
         match self {
-            Self::Inspect { volume, .. } | Self::Rm { volume, .. } | Self::Forget { volume } => Some(volume),
+            Self::Inspect { volume, .. } | Self::Rm { volume, .. } | Self::Forget { volume, .. } => {
+                Some(volume)
+            }
             Self::Move(options) => options.volume.as_deref(),
             Self::Failover(options) => options.volume.as_deref(),
             Self::Choose(options) => Some(&options.volume),
@@ -213,7 +222,11 @@ async fn execute(command: VolumeCommand) -> anyhow::Result<()> {
             milliseconds,
             freezer_files,
         } => freezer::guard(Duration::from_millis(milliseconds), &freezer_files).await?,
-        VolumeCommand::Forget { volume } => {
+        VolumeCommand::Forget { volume, yes } => {
+            say!(
+                "Services that mount {volume} may then start empty on another node. Its backups will not be restored."
+            );
+            confirm(yes, "Forget the volume?")?;
             let path = format!("/skep/volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
             let VolumeRemoved { node } = skep_client::delete(&path).await?;
             say!("new services no longer expect {volume} on {node}");

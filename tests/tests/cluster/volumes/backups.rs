@@ -146,7 +146,8 @@ fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
     wait_for_text("keeps /app/data in an anonymous volume", || status(node))?;
     docker("service rm nested")?;
     // Once the volume is gone, the managers may delete its record by themselves.
-    skep(node, "volume forget app")?;
+    refusal(node, "volume forget app", "--yes")?;
+    skep(node, "volume forget --yes app")?;
     wait::every(POLL_INTERVAL, "the removal of the volume", BACKUP_TIMEOUT, || {
         node.engine(&["volume", "rm", "app"])?.ok().map(Some)
     })?;
