@@ -101,9 +101,21 @@ fn parse(text: &str) -> Result<Vec<Reply>> {
 pub fn count_by_host(replies: &[Reply]) -> Result<BTreeMap<String, usize>> {
     let mut counts = BTreeMap::new();
     for reply in replies {
-        *counts.entry(reply.server_info()?.hostname).or_insert(0) += 1;
+        let server = reply.server_info().with_context(|| describe_failures(replies))?;
+        *counts.entry(server.hostname).or_insert(0) += 1;
     }
     Ok(counts)
+}
+
+/// Says how many requests failed or were slow, which distinguishes one lost connection from a stalled host.
+fn describe_failures(replies: &[Reply]) -> String {
+    let failed = replies.iter().filter(|reply| !reply.ok).count();
+    let slow = replies.iter().filter(|reply| reply.ok && reply.ms > 1000.0);
+    format!(
+        "{failed} of {} requests failed, and {} others took more than a second",
+        replies.len(),
+        slow.count()
+    )
 }
 
 /// The outside client.
