@@ -6,6 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::sim::{Sim, State, ms};
+use crate::core::detector::timeout::{MAX_TIMEOUT, MIN_TIMEOUT};
 use crate::core::path_fault::Silence;
 
 /// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers'
@@ -166,7 +167,8 @@ proptest! {
         prop_assume!(dead <= count);
         let mut sim = healthy_swarm(count, delay, lead);
         sim.set(dead, if restart { State::Dead } else { State::Stopped });
-        sim.run(MAX_DETECTION_TIME);
+        // The timeout may have grown. If the probes of two nodes cross, some acknowledge nothing new.
+        sim.run(MAX_DETECTION_TIME + (MAX_TIMEOUT - MIN_TIMEOUT));
         for index in (1..=count).filter(|index| *index != dead) {
             prop_assert_eq!(marks(&sim, index), vec![dead]);
         }
