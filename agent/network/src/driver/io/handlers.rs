@@ -18,7 +18,7 @@ use crate::core::constants::{MIN_MTU_V6, RESOLVER};
 use crate::core::ports::published_ports;
 use crate::driver::core::records::{JoinPlan, RequestError};
 use crate::driver::io::ipv6_default_route;
-use crate::driver::io::state::{DATA_PLANE_TIMEOUT, DataPlaneHandle, Driver, DriverError, apply};
+use crate::driver::io::state::{DataPlaneHandle, Driver, DriverError, WORK_TIMEOUT, apply};
 use crate::host_ports::io::reservation::PortRequest;
 use crate::io::{namespace, sysctl};
 use crate::links::core::interfaces::network_mtu;
@@ -98,7 +98,7 @@ impl Driver {
             if !plan.is_first || !namespace::is_mounted(Path::new(&request.sandbox_key)) {
                 return Ok(());
             }
-            let ready = timeout(DATA_PLANE_TIMEOUT, self.wait_for_resolver(plan.address)).await;
+            let ready = timeout(WORK_TIMEOUT, self.wait_for_resolver(plan.address)).await;
             ready.map_err(|_| DriverError::NotApplied("its DNS did not start in time".to_string()))?
         };
         if let Err(error) = connect.await {
@@ -143,7 +143,7 @@ impl Driver {
         state.save()?;
         self.publish(&state);
         drop(state);
-        apply(plane).await
+        apply(&plane.apply).await
     }
 
     async fn disconnect_endpoint(&self, endpoint_id: &str) -> Result<(), DriverError> {
@@ -199,7 +199,7 @@ impl Driver {
         state.save()?;
         self.publish(state);
         drop(guard);
-        apply(&plane).await
+        apply(&plane.apply).await
     }
 
     async fn revoke_ports(&self, request: &EndpointRef) {
@@ -223,7 +223,7 @@ impl Driver {
 async fn wait_for_tunnel(plane: &DataPlaneHandle) -> Result<(), DriverError> {
     let mut tunnel = plane.tunnel.clone();
     let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());
-    match timeout(DATA_PLANE_TIMEOUT, settled).await {
+    match timeout(WORK_TIMEOUT, settled).await {
         Ok(Ok(tunnel)) if tunnel.up => Ok(()),
         Ok(Ok(tunnel)) => Err(DriverError::NotApplied(
             tunnel.problem.clone().unwrap_or_default(),

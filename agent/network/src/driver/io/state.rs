@@ -33,9 +33,12 @@ use crate::io::namespace;
 use crate::links::core::interfaces::Snapshot;
 use crate::links::io::netlink::{LinkError, Links};
 
-/// How long a call from Docker waits for the data plane. The data plane normally starts from local files just
+/// How long a call from Docker waits for the data plane to start. It normally starts from local files just
 /// after the driver.
-pub(super) const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a call from Docker waits for a running data plane to do its work. An overloaded node needs many
+/// seconds, and a timeout fails the container. The agent gives the whole start of a container a minute.
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Docker removes a container's network namespace within this time after the container exits. If the
 /// namespace still exists after this time, the container is still running.
@@ -226,7 +229,7 @@ impl Driver {
     pub async fn apply_if_running(&self) -> Result<(), DriverError> {
         let plane = self.shared.data_plane.borrow().clone();
         match plane {
-            Some(plane) => apply(&plane).await,
+            Some(plane) => apply(&plane.apply).await,
             None => Ok(()),
         }
     }
@@ -378,7 +381,7 @@ impl Driver {
             biased;
             Ok(Some(plane)) = async { plane.wait_for(Option::is_some).await.map(|plane| plane.clone()) } => return Ok(plane),
             Ok(reason) = startup_error.wait_for(Option::is_some) => reason.clone(),
-            () = sleep(DATA_PLANE_TIMEOUT) => None,
+            () = sleep(STARTUP_TIMEOUT) => None,
         };
         Err(DriverError::NotUp(
             reason.unwrap_or_else(|| "see `skep status`".to_string()),
@@ -394,10 +397,10 @@ impl Driver {
 }
 
 /// Requests an update from the network reconciler, and waits for its result.
-pub(super) async fn apply(plane: &DataPlaneHandle) -> Result<(), DriverError> {
+pub(super) async fn apply(requests: &mpsc::Sender<ApplyRequest>) -> Result<(), DriverError> {
     let (reply, response) = oneshot::channel();
-    plane.apply.send(reply).await.map_err(|_| network_stopped())?;
-    let result = timeout(DATA_PLANE_TIMEOUT, response).await;
+    requests.send(reply).await.map_err(|_| network_stopped())?;
+    let result = timeout(WORK_TIMEOUT, response).await;
     let result = result.map_err(|_| DriverError::NotApplied("it did not respond in time".to_string()))?;
     result
         .map_err(|_| network_stopped())?
@@ -406,4 +409,30 @@ pub(super) async fn apply(plane: &DataPlaneHandle) -> Result<(), DriverError> {
 
 fn network_stopped() -> DriverError {
     DriverError::NotApplied("the network of this node has stopped".to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn apply_with_pass_of(duration: Duration) -> Result<(), DriverError> {
+        let (requests, mut received) = mpsc::channel::<ApplyRequest>(1);
+        tokio::spawn(async move {
+            let reply = received.recv().await.unwrap();
+            sleep(duration).await;
+            drop(reply.send(Ok(())));
+        });
+        apply(&requests).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_pass_does_not_fail_a_container() {
+        apply_with_pass_of(Duration::from_secs(30)).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stuck_pass_fails_a_container() {
+        let error = apply_with_pass_of(Duration::from_secs(3600)).await.unwrap_err();
+        assert!(error.to_string().contains("did not respond in time"), "{error}");
+    }
 }
