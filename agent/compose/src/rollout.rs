@@ -211,7 +211,15 @@ async fn send(step: &Step) -> anyhow::Result<()> {
 async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
     let mut text = format!("{}: {}", spec.name, failure.reason);
     if let Some(task) = &failure.task {
-        text += &format!("\ntask {}: {}", task.id, task_error(task));
+        // A snapshot's tasks are older than its services, so the task may still lack the error that stopped
+        // the update. The older copy remains if the swarm has deleted the task.
+        let current = manager::task(&task.id).await.ok();
+        let current = current.filter(|_| task.status.err.is_empty());
+        text += &format!(
+            "\ntask {}: {}",
+            task.id,
+            task_error(current.as_ref().unwrap_or(task))
+        );
     }
     // A rejected or unscheduled task has no container, and so no log.
     if let Some(task) = failure

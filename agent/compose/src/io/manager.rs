@@ -101,6 +101,10 @@ pub async fn services(stack: &str) -> anyhow::Result<Vec<Service>> {
     .await
 }
 
+pub async fn task(id: &TaskId) -> anyhow::Result<Task> {
+    get(&format!("/tasks/{id}")).await
+}
+
 pub async fn tasks(stack: &str) -> anyhow::Result<Vec<Task>> {
     let path = |filters: serde_json::Value| format!("/tasks?filters={}", escape(&filters.to_string()));
     let mut tasks: Vec<Task> = get(&path(json!({"label": stack_label(stack)}))).await?;
