@@ -21,6 +21,8 @@ pub const TESTS: &[Test<Fixture>] = &[slow("compose_parity", containers_see_the_
 const MATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each poll starts several docker commands, which take CPU time from the deployments.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// With all projects at once, a deployment on two cores would come close to its timeout.
+const CONCURRENT_PROJECTS: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
@@ -34,10 +36,12 @@ fn containers_see_the_same(fixture: &Fixture) -> Result<()> {
     let single_host = builder.without_agent().build()?;
     let compose = Side::new(Tool::Compose, &single_host)?;
     let skep = Side::new(Tool::Skep, &fixture.cluster)?;
-    let results = concurrently(PROJECTS, |project| {
-        compare(project, &compose, &skep).with_context(|| format!("project {}", project.name))
+    let results = PROJECTS.chunks(CONCURRENT_PROJECTS).flat_map(|projects| {
+        concurrently(projects, |project| {
+            compare(project, &compose, &skep).with_context(|| format!("project {}", project.name))
+        })
     });
-    let errors = results.into_iter().filter_map(Result::err);
+    let errors = results.filter_map(Result::err);
     let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
     ensure!(errors.is_empty(), "{}", errors.join("\n\n"));
     Ok(())
