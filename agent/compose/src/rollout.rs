@@ -211,15 +211,7 @@ async fn send(step: &Step) -> anyhow::Result<()> {
 async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
     let mut text = format!("{}: {}", spec.name, failure.reason);
     if let Some(task) = &failure.task {
-        // A snapshot's tasks are older than its services, so the task may still lack the error that stopped
-        // the update. The older copy remains if the swarm has deleted the task.
-        let current = manager::task(&task.id).await.ok();
-        let current = current.filter(|_| task.status.err.is_empty());
-        text += &format!(
-            "\ntask {}: {}",
-            task.id,
-            task_error(current.as_ref().unwrap_or(task))
-        );
+        text += &format!("\ntask {}: {}", task.id, describe_task_error(task).await);
     }
     // A rejected or unscheduled task has no container, and so no log.
     if let Some(task) = failure
@@ -232,6 +224,18 @@ async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
         }
     }
     anyhow!("{text}\nSee 'skep explain {}'.", spec.name)
+}
+
+/// Returns the task's error. A task without one is read again, because [`Snapshot::read`] reads the tasks
+/// first, and the task may have failed just afterwards.
+async fn describe_task_error(task: &Task) -> String {
+    if !task.status.err.is_empty() {
+        return task.status.err.clone();
+    }
+    match manager::task(&task.id).await {
+        Ok(current) => task_error(&current).to_string(),
+        Err(error) => format!("{}\ncannot read its current state: {error:#}", task_error(task)),
+    }
 }
 
 /// Removes the constraints that pinned services to their existing volumes, because they would block a later
