@@ -42,6 +42,7 @@ pub fn read_response(
             };
         }
         visit(body).ok_or_else(malformed)?;
+        // The last message may lack its padding.
         datagram = datagram.get(size.next_multiple_of(4)..).unwrap_or_default();
         if datagram.is_empty() {
             return Ok(false);

@@ -9,8 +9,8 @@ use super::sim::{Sim, State, ms};
 use crate::core::detector::timeout::{MAX_TIMEOUT, MIN_TIMEOUT};
 use crate::core::path_fault::Silence;
 
-/// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers'
-/// reports.
+/// The max time to mark a dead node with the shortest timeout: 450 ms, plus up to two rounds of probes and
+/// the peers' reports.
 const MAX_DETECTION_TIME: Duration = Duration::from_millis(700);
 
 const NOBODY: [u32; 0] = [];
@@ -167,7 +167,8 @@ proptest! {
         prop_assume!(dead <= count);
         let mut sim = healthy_swarm(count, delay, lead);
         sim.set(dead, if restart { State::Dead } else { State::Stopped });
-        // The timeout may have grown. If the probes of two nodes cross, some acknowledge nothing new.
+        // Allow for the longest timeout. Acknowledgements arrive irregularly if two nodes send their probes
+        // at the same moment, and the adaptive timeout then grows.
         sim.run(MAX_DETECTION_TIME + (MAX_TIMEOUT - MIN_TIMEOUT));
         for index in (1..=count).filter(|index| *index != dead) {
             prop_assert_eq!(marks(&sim, index), vec![dead]);
