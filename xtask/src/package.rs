@@ -79,7 +79,10 @@ pub fn run(options: &Options) -> Result<()> {
     }
     setup::install_cross_compiler(options.arch)?;
     build_ebpf::run()?;
-    let program = Program::from_path(&build_agent::for_architecture(options.arch, !options.debug)?)?;
+    let program = Program::from_path(&match options.debug {
+        true => build_agent::for_architecture(options.arch, false)?,
+        false => build_agent::for_package(options.arch)?,
+    })?;
     let source = Source::workspace();
     let package = step::timed("make the Debian package", || {
         build_deb(&source, &program, options.debug)

@@ -28,7 +28,7 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
     build_ebpf::build_in_checkout(root, &rust)?;
     let target = root.join("target");
     let mut cargo = build_agent::cargo_build();
-    cargo.arg("--release");
+    build_agent::optimize_for_package(&mut cargo);
     architecture.configure_cargo(&mut cargo);
     if architecture.is_native() {
         // With a target, the flags do not apply to build scripts and macros. Both architectures then share
