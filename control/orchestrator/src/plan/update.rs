@@ -165,10 +165,25 @@ impl<'a> Update<'a> {
         }
         match slot.iter().rfind(|t| self.is_new(t)) {
             Some(new) => self.is_lost(round, new),
+            None if task.desired_state >= TaskState::Remove => false,
             None => {
-                task.desired_state < TaskState::Remove && !is_up_to_date(self.service, task, round.node(task))
+                !is_up_to_date(self.service, task, round.node(task))
+                    || self.has_lost_outdated_task(round, slot, task)
             }
         }
+    }
+
+    /// Whether an outdated task outlasted the slot's `newest` task, and stopped during this update. That
+    /// happens after an earlier `start-first` update has failed in the slot. Swarm lists the slots to replace
+    /// when the update begins, so this slot gets a new task even if the restart policy would give it none.
+    fn has_lost_outdated_task(&self, round: &Round, slot: &[&Task], newest: &Task) -> bool {
+        let times = failure_action::started_at(self.service).zip(newest.stop_requested_at);
+        times.is_some_and(|(started_at, stopped_at)| {
+            slot.iter().any(|old| {
+                old.stop_requested_at >= Some(started_at.max(stopped_at))
+                    && !is_up_to_date(self.service, old, round.node(old))
+            })
+        })
     }
 
     /// Whether a new task of this update had to stop before the end of its `--update-monitor` period,

@@ -186,3 +186,20 @@ fn update_does_not_wait_for_slot_that_gets_no_task() {
     ];
     assert_eq!(case.run(), UpdateState::Paused);
 }
+
+/// A `start-first` update fails in a slot, whose old task keeps serving. During the next update, that task is
+/// lost with its node, and may not restart. As in Swarm, the slot still gets its new task.
+#[test]
+fn update_replaces_outdated_task_that_is_lost_before_its_turn() {
+    let mut case = Scenario::plain(3);
+    case.update.order = UpdateOrder::StartFirst.into();
+    case.update.max_failure_ratio = 0.4;
+    case.restart.condition = RestartCondition::None.into();
+    case.courses = vec![TaskBehaviour::Rejected, TaskBehaviour::Runs(4, None)];
+    case.disturbances = vec![
+        (21, 0, Disturbance::Update(Edit::Label)),
+        (24, 0, Disturbance::State(NodeState::Down)),
+    ];
+    // The slot's new task is rejected, and one of two slots is too many.
+    assert_eq!(case.run(), UpdateState::Paused);
+}

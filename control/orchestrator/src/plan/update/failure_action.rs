@@ -22,7 +22,8 @@ pub fn is_rollback(service: &Service) -> bool {
     service.update_state() == UpdateState::RollbackStarted
 }
 
-fn started_at(service: &Service) -> Option<Timestamp> {
+/// When the update or rollback began.
+pub fn started_at(service: &Service) -> Option<Timestamp> {
     service.update_status.as_ref().and_then(|s| s.started_at)
 }
 
