@@ -73,6 +73,20 @@ impl Model {
         self.handle(&PowerOn(host));
     }
 
+    /// Call this after a restore of the swarm. The managers detect a rollback by the version in their record,
+    /// and a standby reports no version. So they miss a snapshot that is not older than the restored record.
+    pub fn allow_undetectable_rollbacks(&mut self) {
+        let hosts = self.hosts.iter().filter(|host| host.was_rolled_back);
+        for dir in hosts.flat_map(|host| host.disk.values()) {
+            if let (Some(data), Some(marker)) = (dir.data, &dir.marker)
+                && let Some(record) = self.world.state.volumes.get(&marker.id)
+                && (marker.generation, marker.version) >= (record.generation, record.version)
+            {
+                self.oracle.allow_overwrite(data);
+            }
+        }
+    }
+
     pub fn snapshot_then_roll_back(&mut self, host: usize) {
         for event in [Snapshot(host), WaitMinutes(2), RollBack(host)] {
             self.handle(&event);
@@ -193,6 +207,40 @@ fn the_oracle_notices_a_rollback_that_the_managers_miss() {
         dir.marker.clone_from(&current[name].marker);
     }
     assert_ne!(model.play(&[RollBack(0)]), [""; 0]);
+}
+
+#[test]
+fn a_restored_swarm_misses_a_snapshot_that_is_not_older_than_its_state() {
+    let rollback = [SnapshotThenRollBack(0)];
+    let same_version = [&[SaveSwarm][..], &rollback].concat();
+    let later_version = [&[SaveSwarm, WaitMinutes(2)][..], &rollback].concat();
+    let host_is_off = [&same_version[..], &[PowerOff(0)]].concat();
+    for history in [same_version, later_version, host_is_off] {
+        let model = after(false, true, &history);
+        assert_eq!(model.play(&[RestoreSwarm, PowerOn(0)]), [""; 0], "{history:?}");
+    }
+}
+
+#[test]
+fn a_restored_swarm_detects_a_snapshot_that_is_older_than_its_state() {
+    let history = [Snapshot(0), WaitMinutes(2), SaveSwarm, RollBack(0)];
+    let mut model = after(false, true, &history);
+    let standbys = |model: &Model| Vec::from_iter(model.hosts.iter().map(|host| host.received.clone()));
+    let before = standbys(&model);
+    for event in [RestoreSwarm, Settle, WaitMinutes(2), Settle] {
+        model.handle(&event);
+    }
+    assert_eq!(model.waiting().len(), 1);
+    assert_eq!(standbys(&model), before);
+
+    // The oracle would have noticed an overwrite.
+    let newest = before.iter().flat_map(|received| received.values()).next();
+    let older = model.hosts[0].data("a");
+    model.oracle.replicated(newest.unwrap()["a"], older);
+    assert!(model.oracle.violations.pop().unwrap().contains("overwrites"));
+
+    // A person may choose the older data.
+    assert_eq!(model.play(&[]), [""; 0]);
 }
 
 #[test]

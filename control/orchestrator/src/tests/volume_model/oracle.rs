@@ -29,6 +29,9 @@ pub struct Oracle {
     users: Users,
     lineages: BTreeMap<u64, Lineage>,
     clock: u64,
+    /// Older data that may overwrite a standby after a restore of the swarm, with the newest version that it
+    /// may overwrite.
+    may_overwrite: BTreeMap<Data, u64>,
     pub violations: Vec<String>,
 }
 
@@ -109,10 +112,17 @@ impl Oracle {
         };
         let lineage = &self.lineages[&old.lineage];
         let is_chosen = lineage.is_given_up || lineage.accepted.contains(&Some(new));
-        if old.lineage == new.lineage && new.version < old.version && !is_chosen {
+        let limit = self.may_overwrite.get(&new);
+        let is_allowed = is_chosen || limit.is_some_and(|limit| old.version <= *limit);
+        if old.lineage == new.lineage && new.version < old.version && !is_allowed {
             self.violations
                 .push(format!("{new:?} overwrites the standby {old:?}"));
         }
+    }
+
+    /// Exactly this data may overwrite what the standbys have now, but nothing that is written later.
+    pub fn allow_overwrite(&mut self, data: Data) {
+        self.may_overwrite.insert(data, self.clock);
     }
 
     /// A host has gone back from `new` to `old`. That data will do unless a backup or a standby is newer.
@@ -147,6 +157,11 @@ impl Oracle {
 
     /// A person has chosen this data for the slots' volume of that name.
     pub fn accept(&mut self, users: &[String], name: &str, data: Option<Data>) {
+        // After a restore of the swarm, the slots may have no lineage. The choice holds for the standby.
+        let has_lineage = self.of_users(users, name).next().is_some();
+        if !has_lineage && let Some(data) = data {
+            self.allow_overwrite(data);
+        }
         for lineage in self.of_users(users, name) {
             lineage.accepted.insert(data);
         }
@@ -154,6 +169,7 @@ impl Oracle {
 
     /// The failover to this data has failed, so the choice no longer holds.
     pub fn revoke(&mut self, data: Data) {
+        self.may_overwrite.remove(&data);
         let lineage = self.lineages.entry(data.lineage).or_default();
         if !lineage.all_saved.contains(&data.version) {
             lineage.accepted.remove(&Some(data));
