@@ -122,3 +122,10 @@ fn no_move_is_advised_for_a_volume_that_has_vanished() {
     let split = [Move("b", 2), Settle, Prune(2), Deploy(DB)];
     assert_eq!(Model::new(true).play(&[remove, split].concat()), [""; 0]);
 }
+
+#[test]
+fn a_split_slot_blocks_no_other_task_in_a_restored_swarm() {
+    let save = [Deploy(DB), Settle, Scale(DB, 0), RestoreVolumesThenSwarm(0)];
+    let split = [RemoveVolume(0, "a"), RestoreSwarm, Rejoin(0), Deploy(DUMP)];
+    assert_eq!(Model::new(true).play(&[save, split].concat()), [""; 0]);
+}

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::group::VolumeGroup;
-use super::start_decision::{Decision, decide, may_adopt, may_be_outdated};
+use super::start_decision::{Decision, Reason, decide, may_adopt, may_be_outdated};
 use super::{candidates, in_use, pins};
 use crate::state::ClusterState;
 
@@ -72,7 +72,11 @@ pub fn blocked_reasons<'a>(
     for group in VolumeGroup::for_volumes(state, records.iter().copied().filter(is_suspect)) {
         if let Decision::Wait(cause, reason) = decide(&group) {
             let text = candidates::error(&group, cause, reason);
-            let blocked = group.volumes.iter().copied().filter(is_suspect);
+            // A slot whose volumes are on different nodes waits alone, so other tasks may use its intact
+            // volumes. `decide` reports a split only if no live node can have newer data.
+            let is_split = matches!(reason, Reason::Split(_));
+            let suspects = group.volumes.iter().copied().filter(is_suspect);
+            let blocked = suspects.filter(|record| !is_split || record.state().is_unavailable());
             reasons.extend(blocked.map(|record| (&record.id, text.clone())));
         }
     }
