@@ -129,3 +129,15 @@ fn a_split_slot_blocks_no_other_task_in_a_restored_swarm() {
     let split = [RemoveVolume(0, "a"), RestoreSwarm, Rejoin(0), Deploy(DUMP)];
     assert_eq!(Model::new(true).play(&[save, split].concat()), [""; 0]);
 }
+
+#[test]
+fn a_restored_swarm_does_not_know_a_volume_that_is_newer_than_its_state() {
+    let deploy = [Deploy(DB), Settle, Deploy(2), Round];
+    let restore = [
+        RestoreVolumesThenSwarm(0),
+        RestoreVolumesThenSwarm(0),
+        Rejoin(0),
+        Rejoin(2),
+    ];
+    assert_eq!(Model::new(true).play(&[deploy, restore].concat()), [""; 0]);
+}

@@ -164,7 +164,10 @@ impl Model {
         for host in &self.hosts {
             for (id, names) in &host.running {
                 let task = self.world.state.tasks.get(id.as_str());
-                let Some(task) = task.filter(|task| should_run(task)) else {
+                // A restored swarm may have the task from before it got this node.
+                let Some(task) =
+                    task.filter(|task| should_run(task) && task.node_id == host.node_id.as_str())
+                else {
                     continue;
                 };
                 let service = &task.service.name;
