@@ -141,3 +141,31 @@ fn a_restored_swarm_does_not_know_a_volume_that_is_newer_than_its_state() {
     ];
     assert_eq!(Model::new(true).play(&[deploy, restore].concat()), [""; 0]);
 }
+
+#[test]
+fn a_volume_that_is_added_together_with_a_replica_is_not_pinned() {
+    let protect = Protect {
+        has_backups: false,
+        has_copies: true,
+    };
+    let history = [
+        protect,
+        Deploy(DB),
+        Settle,
+        ChangeMounts(DB),
+        Scale(DB, 2),
+        SnapshotThenRollBack(0),
+    ];
+    assert_eq!(Model::new(true).play(&history), [""; 0]);
+}
+
+#[test]
+fn an_unpinned_replica_may_keep_the_data_that_a_backup_replaces() {
+    let protect = Protect {
+        has_backups: true,
+        has_copies: true,
+    };
+    let rollback = [protect, Deploy(DB), Settle, SnapshotThenRollBack(0)];
+    let rejoin = [Deploy(DUMP), Rejoin(0), Scale(DB, 2), Rejoin(1)];
+    assert_eq!(Model::new(true).play(&[rollback, rejoin].concat()), [""; 0]);
+}

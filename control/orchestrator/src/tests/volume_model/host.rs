@@ -126,10 +126,23 @@ impl Model {
             .values()
             .for_each(|copy| self.run_copy(host, &items, copy));
         self.report_volumes(host, &items);
+        self.write_volumes(host);
+    }
+
+    /// Each running container writes to its volumes.
+    fn write_volumes(&mut self, host: usize) {
+        let pinned = self.running_pinned();
         let Host { running, disk, .. } = &mut self.hosts[host];
         for name in running.values().flatten() {
             let dir = disk.entry(name.clone()).or_default();
-            dir.data = dir.data.map(|data| self.oracle.write(data));
+            let is_pinned = |data| pinned.iter().any(|(_, _, other)| *other == data);
+            dir.data = dir
+                .data
+                .map(|data| match self.oracle.is_newest(data) || is_pinned(data) {
+                    true => self.oracle.write(data),
+                    // The lineage has gone on elsewhere. What an unpinned task writes here is not its newest data.
+                    false => self.oracle.start_unpinned(name, None, None),
+                });
         }
     }
 

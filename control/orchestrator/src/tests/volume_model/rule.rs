@@ -96,6 +96,9 @@ impl Model {
             let (spec, service_name) = (&service.spec, &service.spec.name);
             let slots = BTreeSet::from_iter(tasks_of(&state, service).map(|task| task.slot));
             let is_single = replicas(spec).is_some_and(|count| count <= 1) && slots.len() == 1;
+            if replicas(spec).is_some_and(|count| count > 1) {
+                self.release_unmounted_names(&state, service);
+            }
             for task in tasks_of(&state, service).filter(|_| !has_opted_out(spec)) {
                 for mount in task
                     .spec
@@ -134,6 +137,20 @@ impl Model {
         }
     }
 
+    /// A name that the service's only replica has never mounted is not pinned after the service has grown.
+    fn release_unmounted_names(&mut self, state: &ClusterState, service: &Service) {
+        let is_mounted = |name: &str| {
+            tasks_of(state, service).any(|task| {
+                let mut mounts = task.spec.container.mounts.iter();
+                mounts.any(|mount| volume_name(mount, task.slot) == name)
+            })
+        };
+        self.rule.owners.retain(|(owner, name), slot| {
+            let has_data = self.oracle.lineage(&format!("{owner}.{slot}"), name).is_some();
+            *owner != service.spec.name || has_data || is_mounted(name)
+        });
+    }
+
     /// The pin belongs to the service: whichever slot remains must have the data of the earlier owner.
     fn set_owner(&mut self, service: &str, slot: u64, name: &str) {
         let (service, name) = (service.to_string(), name.to_string());
@@ -159,7 +176,7 @@ impl Model {
     }
 
     /// The slot, the volume's name and its data, for each pinned mount of a running task.
-    fn running_pinned(&self) -> Vec<(String, String, super::oracle::Data)> {
+    pub fn running_pinned(&self) -> Vec<(String, String, super::oracle::Data)> {
         let mut all = Vec::new();
         for host in &self.hosts {
             for (id, names) in &host.running {
