@@ -80,8 +80,10 @@ fn current_run_tasks<'a>(round: &mut Round<'a, '_>, job_run: &JobRun, slot: &[&'
     let is_current = |task: &&Task| task.job_iteration == Some(job_run.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
     let must_go = |task: &&Task| task.preassigned || !has_ended(task);
-    let obsolete: Vec<&Task> = older.into_iter().filter(must_go).collect();
+    let (obsolete, history): (Vec<&Task>, Vec<&Task>) = older.into_iter().partition(must_go);
     remove(round, &obsolete);
+    // A task that failed just before the job was updated still occupies the slot.
+    shut_down(round, &history);
     current
 }
 
