@@ -279,7 +279,10 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
         probe_key::mark_exposed(state);
     }
     let until = at.now + QUARANTINE_PERIOD;
-    let orphans: Vec<TaskId> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
+    // A completed task is the record that its work is done. As an orphan, it would be run again.
+    let tasks = state.tasks.by(By::Node, &c.id);
+    let incomplete = tasks.filter(|t| t.status.state != TaskState::Complete);
+    let orphans: Vec<TaskId> = incomplete.map(|t| t.id.clone()).collect();
     for id in orphans {
         let message = "Task belonged to a node that has been deleted";
         task_teardown::mark_orphaned(state, at, &id, message, until);

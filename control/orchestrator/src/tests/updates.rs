@@ -80,6 +80,63 @@ proptest! {
     }
 }
 
+/// Creates the service `web` in a swarm with the node n1, and returns the id of its task.
+fn start_one_task(world: &mut World, mode: ServiceMode) -> TaskId {
+    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut spec = service_spec("web", 1);
+    spec.mode = Some(mode);
+    spec.task.restart.get_or_insert_default().condition = RestartCondition::OnFailure.into();
+    world.apply(Change::CreateService(CreateService {
+        id: "web".into(),
+        spec,
+    }));
+    world.plan();
+    world.state.tasks.keys().next().unwrap().clone()
+}
+
+#[test]
+fn completed_task_does_not_run_again_when_its_node_is_removed() {
+    // Global services and jobs run on every new node.
+    let is_replicated =
+        |mode: &ServiceMode| matches!(mode, ServiceMode::Replicated(_) | ServiceMode::ReplicatedJob(_));
+    for mode in modes().into_iter().filter(is_replicated) {
+        let mut world = World::new();
+        let id = start_one_task(&mut world, mode.clone());
+        world.report(&id, TaskState::Complete);
+        world.settle();
+        world.apply(Change::CreateNode(CreateNode { node: node("n2") }));
+        world.set_state("n1", NodeState::Down);
+        let remove = RemoveNode {
+            id: "n1".into(),
+            force: false,
+        };
+        assert_eq!(world.apply(Change::RemoveNode(remove)).rejection, None);
+        world.settle();
+        assert_eq!(Vec::from_iter(world.state.tasks.keys()), [&id], "{mode:?}");
+    }
+}
+
+#[test]
+fn task_that_fails_just_before_an_update_is_replaced() {
+    for mode in modes() {
+        let mut world = World::new();
+        let id = start_one_task(&mut world, mode.clone());
+        world.report(&id, TaskState::Failed);
+        let service = world.state.services["web"].clone();
+        let mut spec = service.spec.clone();
+        spec.task.force_update += 1;
+        let update = UpdateService {
+            id: "web".into(),
+            version: service.meta.version,
+            spec,
+            rollback: false,
+        };
+        assert_eq!(world.apply(Change::UpdateService(update)).rejection, None);
+        world.settle();
+        assert!(world.state.tasks.keys().any(|other| *other != id), "{mode:?}");
+    }
+}
+
 /// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The
 /// update must pause.
 #[test]
