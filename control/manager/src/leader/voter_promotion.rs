@@ -114,7 +114,7 @@ impl Joins {
     /// Advances a manager's join by one step.
     ///
     /// A promoted or restarted manager passes its `address`. If it is already a voter, its address is
-    /// updated. A manager that joins with a token passes `None`, and its node is removed if the join fails.
+    /// updated. A manager that joins with a token passes `None`.
     ///
     /// # Errors
     /// Fails if the join was undone, or if a voter is unreachable at its new address.
@@ -140,7 +140,7 @@ impl Joins {
             Ok(joining) => return Ok(joining),
             Err(error) if error.is_transient() => error,
             Err(error) if is_voter => return Err(error),
-            Err(error) => match self.undo_join(&node, address.is_none()).await {
+            Err(error) => match self.undo_join(&node).await {
                 Ok(()) => return Err(error),
                 Err(failure) => failure,
             },
@@ -229,9 +229,12 @@ impl Joins {
         self.members.report(report).await
     }
 
-    /// Removes a new member from the Raft group and the list of managers. With `remove_node`, also removes
-    /// the node. Fails if the new member has become a voter in the meantime.
-    async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
+    /// Removes a new member from the Raft group and the list of managers. Fails if the new member has become
+    /// a voter in the meantime.
+    ///
+    /// The node stays, because a member that has crashed gets no refusal, and resumes its join when it is
+    /// back. A member that gets the refusal leaves the swarm, which removes its node.
+    async fn undo_join(&self, node: &Node) -> Result<(), MemberError> {
         tracing::warn!(
             node_id = node.id.as_str(),
             "a manager could not join: undoing its join"
@@ -239,15 +242,11 @@ impl Joins {
         let _guard = self.members.lock_changes().await;
         self.members.remove_learner(node.raft_id).await?;
         self.attempts.end(node.raft_id, self.group.term());
-        if remove_node {
-            self.members.forget(&node.id).await
-        } else {
-            self.report_address(node, "").await
-        }
+        self.report_address(node, "").await
     }
 
-    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed
-    /// manager resumes its join when it is back. [`super::stale_joins`] removes the nodes that never return.
+    /// Undoes the joins of managers that have stopped sending requests. [`super::stale_joins`] removes the
+    /// nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
         let membership = self.group.membership();
         let voters = self.members.voters();
@@ -257,7 +256,7 @@ impl Joins {
             let is_announced = !node.had_session && !node.manager_address.is_empty();
             let is_joining = !voters.contains(&node.raft_id) && (is_listed || is_announced);
             if is_joining && self.attempts.is_abandoned(node.raft_id, self.group.term()) {
-                self.undo_join(node, false).await?;
+                self.undo_join(node).await?;
             }
         }
         Ok(())

@@ -103,8 +103,6 @@ pub async fn join(
         };
         let running = match start_member.await {
             Ok(running) => running,
-            // The leader refused the join and has already removed the node, so there is nothing to abort.
-            Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
             Err(error) => {
                 abort_join(&identity, without_address(&managers, advertise), clock).await;
                 return Err(error);

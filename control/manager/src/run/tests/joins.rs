@@ -78,6 +78,20 @@ async fn learner_votes_only_after_catching_up() {
     stop_all([one]).await;
 }
 
+/// A manager that loses power during its join request never gets the refusal.
+#[skep_sim_kernel::test]
+async fn manager_that_misses_a_refusal_can_resume_its_join() {
+    let one = first_manager().await;
+    let (_directory, two) = one.joining_manager().await;
+    // The request has no address, as in a join with a token, and the leader knows none that responds.
+    let joins = &one.running.leader_runner.joins;
+    joins.join(&two.identity.node_id, None).await.unwrap_err();
+
+    one.start_join(&two).await.unwrap().unwrap();
+    assert_eq!(one.members(), (vec![1, 2], vec![]));
+    stop_all([one]).await;
+}
+
 #[skep_sim_kernel::test]
 async fn a_slow_join_shows_progress_when_the_log_fits_into_one_append() {
     let one = first_manager().await;
