@@ -458,9 +458,10 @@ impl Model {
                 return true;
             }
         }
-        // Every advice also allows starting the hosts again.
+        // Every advice also allows starting the hosts again. Nobody needs advice if all of them are off.
+        let may_start = !findings.is_empty() || self.hosts.iter().all(|host| host.is_off);
         let off = (0..HOSTS).find(|host| self.hosts[*host].is_off || !self.is_member(*host));
-        off.filter(|_| !findings.is_empty())
+        off.filter(|_| may_start)
             .map(|host| self.power_on(host))
             .is_some()
     }
