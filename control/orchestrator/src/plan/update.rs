@@ -164,6 +164,8 @@ impl<'a> Update<'a> {
             return false;
         }
         match slot.iter().rfind(|t| self.is_new(t)) {
+            // If a drain ends early, the drained task stays, and its replacement is stopped.
+            Some(_) if self.is_new(task) && !self.is_lost(round, task) => false,
             Some(new) => self.is_lost(round, new),
             None if task.desired_state >= TaskState::Remove => false,
             None => {

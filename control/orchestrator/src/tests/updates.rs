@@ -185,6 +185,20 @@ fn replacement_is_monitored_although_drained_task_outlasts_monitor_time() {
     assert_eq!(case.run(), UpdateState::Paused);
 }
 
+/// The new task's node is drained, and becomes active again before the replacement runs. The task stays.
+#[test]
+fn update_completes_if_a_drain_ends_during_the_monitor_time() {
+    let mut case = start_first_with_drain(1, 1, 1);
+    case.disturbances
+        .push((2, 1, Disturbance::Availability(Availability::Active)));
+    case.courses = vec![
+        TaskBehaviour::runs(),
+        TaskBehaviour::Runs(9, None),
+        TaskBehaviour::Runs(9, None),
+    ];
+    assert_eq!(case.run(), UpdateState::Completed);
+}
+
 /// In one of two slots, the new task fails on its drained node, and so does its replacement. Half of the slots
 /// may fail.
 #[test]

@@ -156,6 +156,9 @@ impl UpdateChecker {
             let task = state.tasks.get(life.id.as_str());
             if task.is_none_or(|t| !should_run(t) || is_on_drained_node(state, t)) {
                 life.dropped.get_or_insert(now);
+            } else {
+                // The task has outlasted a drain.
+                life.dropped = None;
             }
         }
         let is_there = |(_, node): &OwnedSlot| node.is_empty() || takes_part(state, node);
