@@ -266,3 +266,9 @@ fn a_deliberate_removal_starts_afresh_and_a_prune_does_not() {
     assert!(!returns(&[RemoveVolume(0, "a"), RemoveVolume(0, "b")]));
     assert!(returns(&[Prune(0)]));
 }
+
+#[test]
+fn a_stale_copy_does_not_become_valid_by_another_rollback() {
+    let history = [Move("a", 2), SnapshotThenRollBack(0), RollBack(0)];
+    assert_eq!(after(false, false, &history).play(&[PowerOff(2)]), [""; 0]);
+}

@@ -125,11 +125,13 @@ impl Oracle {
         self.may_overwrite.insert(data, self.clock);
     }
 
-    /// A host has gone back from `new` to `old`. That data will do unless a backup or a standby is newer.
+    /// A host has gone back from `new` to `old`. That data will do unless a backup or a standby is newer, or
+    /// the host had only a stale copy.
     pub fn rolled_back(&mut self, old: Data, new: Data, in_standbys: &[Data]) {
         let lineage = self.lineages.entry(new.lineage).or_default();
         let is_newer = |data: &Data| data.lineage == new.lineage && data.version > old.version;
-        if lineage.saved <= Some(old.version) && !in_standbys.iter().any(is_newer) {
+        let was_valid = lineage.newest == new.version || lineage.accepted.contains(&Some(new));
+        if was_valid && lineage.saved <= Some(old.version) && !in_standbys.iter().any(is_newer) {
             lineage.accepted.insert(Some(old));
         }
     }
