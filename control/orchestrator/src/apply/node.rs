@@ -279,7 +279,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
         probe_key::mark_exposed(state);
     }
     let until = at.now + QUARANTINE_PERIOD;
-    // A completed task is the record that its work is done. As an orphan, it would be run again.
+    // Completed tasks keep their state, because the planner would run an orphaned task again.
     let tasks = state.tasks.by(By::Node, &c.id);
     let incomplete = tasks.filter(|t| t.status.state != TaskState::Complete);
     let orphans: Vec<TaskId> = incomplete.map(|t| t.id.clone()).collect();

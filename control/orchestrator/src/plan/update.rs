@@ -158,7 +158,8 @@ impl<'a> Update<'a> {
 
     /// Whether this update still has to create a task in the slot. Also true if the task that the update
     /// created there had to stop, without having failed, within the `--update-monitor` period. `task` is the
-    /// slot's current task, or its newest task if the slot is vacant.
+    /// slot's current task, or its newest task if the slot is vacant. False while `task` is a new task that
+    /// was not lost.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_proceed() {
             return false;
@@ -175,9 +176,10 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether an outdated task outlasted the slot's `newest` task, and stopped during this update. That
-    /// happens after an earlier `start-first` update has failed in the slot. Swarm lists the slots to replace
-    /// when the update begins, so this slot gets a new task even if the restart policy would give it none.
+    /// Whether the slot has lost an outdated task during this update, after its `newest` task had stopped.
+    ///
+    /// After a failed `start-first` update, the newest task is up to date, but an older task serves. The slot
+    /// needed a new task when this update began. So it gets one, whatever the restart policy says.
     fn has_lost_outdated_task(&self, round: &Round, slot: &[&Task], newest: &Task) -> bool {
         let times = failure_action::started_at(self.service).zip(newest.stop_requested_at);
         times.is_some_and(|(started_at, stopped_at)| {

@@ -1,5 +1,5 @@
 //! Runs updates while tasks and nodes fail at random, and checks the rules in `core::plan::update`. Also
-//! checks that only failures use up restart attempts.
+//! checks which tasks are restarted, and that only failures use up restart attempts.
 
 mod checker;
 mod scenario;
@@ -271,6 +271,6 @@ fn update_replaces_outdated_task_that_is_lost_before_its_turn() {
         (21, 0, Disturbance::Update(Edit::Label)),
         (24, 0, Disturbance::State(NodeState::Down)),
     ];
-    // The slot's new task is rejected, and one of two slots is too many.
+    // The slot's new task is rejected. One failure in two slots exceeds the ratio, so the update pauses.
     assert_eq!(case.run(), UpdateState::Paused);
 }

@@ -458,7 +458,7 @@ impl Model {
                 return true;
             }
         }
-        // Every advice also allows starting the hosts again. Nobody needs advice if all of them are off.
+        // The person also starts a host if no advice has worked, or if all hosts are off.
         let may_start = !findings.is_empty() || self.hosts.iter().all(|host| host.is_off);
         let off = (0..HOSTS).find(|host| self.hosts[*host].is_off || !self.is_member(*host));
         off.filter(|_| may_start)

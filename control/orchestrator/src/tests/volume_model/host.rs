@@ -140,7 +140,7 @@ impl Model {
                 .data
                 .map(|data| match self.oracle.is_newest(data) || is_pinned(data) {
                     true => self.oracle.write(data),
-                    // The lineage has gone on elsewhere. What an unpinned task writes here is not its newest data.
+                    // Another host has newer data, so an unpinned task's copy begins a new lineage.
                     false => self.oracle.start_unpinned(name, None, None),
                 });
         }

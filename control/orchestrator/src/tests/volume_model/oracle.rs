@@ -120,7 +120,7 @@ impl Oracle {
         }
     }
 
-    /// Exactly this data may overwrite what the standbys have now, but nothing that is written later.
+    /// Allows `data` to overwrite the standbys' current contents. Later versions stay protected.
     pub fn allow_overwrite(&mut self, data: Data) {
         self.may_overwrite.insert(data, self.clock);
     }

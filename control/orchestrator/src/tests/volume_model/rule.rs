@@ -137,7 +137,7 @@ impl Model {
         }
     }
 
-    /// A name that the service's only replica has never mounted is not pinned after the service has grown.
+    /// Unpins the volumes that the service has not mounted yet. Call this once it has several replicas.
     fn release_unmounted_names(&mut self, state: &ClusterState, service: &Service) {
         let is_mounted = |name: &str| {
             tasks_of(state, service).any(|task| {
@@ -181,7 +181,7 @@ impl Model {
         for host in &self.hosts {
             for (id, names) in &host.running {
                 let task = self.world.state.tasks.get(id.as_str());
-                // A restored swarm may have the task from before it got this node.
+                // A restored state may be older than the task's assignment to this node.
                 let Some(task) =
                     task.filter(|task| should_run(task) && task.node_id == host.node_id.as_str())
                 else {
