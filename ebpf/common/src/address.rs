@@ -39,6 +39,12 @@ impl Address {
         ]
     }
 
+    /// Whether this is an IPv6 link-local address (fe80::/10).
+    #[inline(always)]
+    pub const fn is_link_local(self) -> bool {
+        self.words_be[0] & 0xffc0_0000_u32.to_be() == 0xfe80_0000_u32.to_be()
+    }
+
     /// Whether the address is all zeros, which means "no address".
     #[inline(always)]
     pub const fn is_none(self) -> bool {

@@ -4,7 +4,8 @@
 //! `flow_eviction` chooses flows to evict. `local_addresses` lists the addresses at which local processes
 //! reach published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs
 //! to a kernel without BTF. `task_list_history` versions the task lists, and `flow_routes` finds displaced
-//! flows. `uplink_map` lists the interfaces on which outside traffic arrives.
+//! flows. `uplink_map` lists the interfaces on which outside traffic arrives. `link_local` adds the
+//! containers' link-local addresses.
 
 pub mod backend_rows;
 pub mod btf_fallback;
@@ -12,6 +13,7 @@ pub mod diff;
 pub mod flow_eviction;
 pub mod flow_routes;
 pub mod free_list;
+pub mod link_local;
 pub mod local_addresses;
 pub mod map_contents;
 pub mod policy;

@@ -241,7 +241,8 @@ impl Datapath {
         Ok(())
     }
 
-    /// Adds network policy to `desired`, and returns the desired contents of `EGRESS_NETWORKS`.
+    /// Adds network policy to `desired`, and then the link-local addresses, which inherit it. Returns the
+    /// desired contents of `EGRESS_NETWORKS`.
     fn add_policy(&mut self, desired: &mut Contents, tables: &Tables) -> EgressNetworks {
         let actual = Actual {
             endpoints: &self.maps.contents.endpoints.actual,
@@ -250,6 +251,7 @@ impl Datapath {
             egress_networks: &self.maps.egress_networks.actual,
         };
         let egress_networks = crate::core::policy::add(desired, &tables.policy, &actual);
+        crate::core::link_local::add(desired);
         self.is_policy_dirty |= desired.workloads != *actual.workloads
             || desired.rules != *actual.rules
             || egress_networks != *actual.egress_networks;

@@ -9,6 +9,7 @@ mod datapath;
 mod io;
 mod tables;
 
+pub use self::core::link_local::link_local_address;
 pub use self::core::local_addresses::placeholders;
 pub use self::core::policy::is_public;
 pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_loader::{DropReason, FlowSample};
+use skep_ebpf_loader::{DropReason, FlowSample, link_local_address};
 use skep_model::ingress_ipv6::dual_stack;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 
@@ -151,6 +151,7 @@ impl<'a> NameIndex<'a> {
         names.add_services(assignments);
         names.add_local_tasks(assignments);
         names.add_endpoints(assignments);
+        names.add_link_local_addresses();
         names
     }
 
@@ -220,6 +221,20 @@ impl<'a> NameIndex<'a> {
             for address in &endpoint.addresses {
                 self.owners
                     .insert((&endpoint.network_id, address.ip()), owner.clone());
+            }
+        }
+    }
+
+    /// Gives the IPv6 link-local address of each local endpoint the owner of the endpoint's IPv4 address.
+    fn add_link_local_addresses(&mut self) {
+        for (address, vni) in self.interfaces.values() {
+            if let IpAddr::V4(ipv4) = *address
+                && let Some(network) = self.networks.get(vni).copied()
+                && let Some(owner) = self.owners.get(&(network.network_id.as_str(), *address)).cloned()
+            {
+                let link_local = IpAddr::V6(link_local_address(ipv4));
+                self.owners
+                    .insert((network.network_id.as_str(), link_local), owner);
             }
         }
     }

@@ -147,13 +147,20 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 }
 
 /// Looks up the packet's source address, which may belong to another interface of the same container. Returns
-/// `false` if the container does not own the address.
+/// `false` if the container does not own the address, or may not use it for this destination.
 #[inline(always)]
 fn find_source<A: Family>(
     sender: &mut SenderScratch<A>,
     network: &mut NetworkScratch<A>,
     headers: &Headers<A>,
 ) -> bool {
+    // Other nodes and the host do not know a container's link-local address.
+    if headers.source_be.address().is_link_local()
+        && !headers.destination_be.address().is_link_local()
+        && !headers.destination_be.is_multicast()
+    {
+        return false;
+    }
     let key = SourceKey {
         container: sender.container,
         address: headers.source_be.address(),
@@ -205,7 +212,9 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
         scratch.network.vni = network;
     }
-    let inside = inside || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network.vni, destination_be);
+    let inside = inside
+        || destination_be.address().is_link_local()
+        || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network.vni, destination_be);
     if inside && destination_be != scratch.network.gateway_be {
         return to_neighbour(skb, scratch);
     }

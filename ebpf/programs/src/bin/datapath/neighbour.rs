@@ -17,9 +17,6 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, set_macs};
 
-/// First 16 bits of link-local addresses that containers give themselves.
-const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
-
 /// The offsets of the IPv6 next header field and of the ICMPv6 type, in a frame without extension headers.
 const NEXT_HEADER_OFFSET: usize = L3 + 6;
 const TYPE_OFFSET: usize = L3 + Address::HEADER;
@@ -42,7 +39,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict 
     };
     let requester = scratch.packet.headers.source_be;
     let own = if kind == ADVERTISEMENT { target } else { requester };
-    if !own.is_none() && !is_link_local(&own) {
+    if !own.is_none() && !own.is_link_local() {
         let key = SourceKey {
             container: scratch.sender.container,
             address: own,
@@ -114,12 +111,6 @@ fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Verdict {
     }
     let ifindex = skb.ifindex();
     into_peer(skb, ifindex)
-}
-
-#[inline(always)]
-fn is_link_local(address: &Address) -> bool {
-    let first = address.words_be[0].to_ne_bytes();
-    first[0] == LINK_LOCAL[0] && first[1] & 0xc0 == LINK_LOCAL[1]
 }
 
 /// Whether the address exists in the network.

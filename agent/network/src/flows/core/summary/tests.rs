@@ -123,6 +123,20 @@ fn a_container_calls_a_service() {
 }
 
 #[test]
+fn a_link_local_address_has_the_name_of_its_container() {
+    let items = items();
+    let mut names = NameIndex::new(&items, &BTreeMap::new());
+    names.interfaces.insert(7, (IpAddr::from([10, 0, 1, 11]), 4097));
+    names.add_link_local_addresses();
+    let flow = names.flow(&flow_sample(
+        "[fe80::42:aff:fe00:10b]:5353",
+        "[ff02::fb]:5353",
+        4097,
+    ));
+    assert_eq!(flow.from.task, "tool");
+}
+
+#[test]
 fn drop_names_service_and_reason() {
     let flow = one(FlowSample {
         dropped: Some(DropReason::NoBackend),
