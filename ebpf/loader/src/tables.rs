@@ -192,9 +192,9 @@ pub struct NetworkEntry {
     /// The network's VNI. It is at least 4096, and below 2^24.
     pub vni: u32,
     pub subnet: IpNet,
-    /// Whether the network has other subnets besides `subnet`. If so, any address that has an endpoint in the
-    /// network also counts as inside it.
-    pub more_subnets: bool,
+    /// The network's other subnets of this address family. If there are any, every address that has an
+    /// endpoint in the network counts as inside it.
+    pub more_subnets: Vec<IpNet>,
     pub gateway: IpAddr,
     /// Largest IP packet, in bytes, that containers of this network may send to another node.
     pub mtu: u32,

@@ -314,7 +314,7 @@ fn network(entry: &NetworkEntry) -> NetworkValue {
         mtu: entry.mtu,
         flags: flag_if(entry.internal, NETWORK_INTERNAL)
             | flag_if(entry.ingress, NETWORK_INGRESS)
-            | flag_if(entry.more_subnets, NETWORK_SUBNETS)
+            | flag_if(!entry.more_subnets.is_empty(), NETWORK_SUBNETS)
             | flag_if(entry.encrypted, NETWORK_ENCRYPTED),
     }
 }

@@ -353,7 +353,7 @@ impl Lab {
         self.tables.networks.push(NetworkEntry {
             vni,
             subnet,
-            more_subnets: false,
+            more_subnets: Vec::new(),
             gateway,
             mtu: 1450,
             internal: false,

@@ -58,7 +58,7 @@ fn containers_reach_each_other_and_only_their_network() {
 fn subnets_of_a_network_reach_each_other() {
     let mut lab = application();
     let other = |last| Ipv4Addr::new(10, 0, 7, last);
-    lab.tables.networks[0].more_subnets = true;
+    lab.tables.networks[0].more_subnets = vec!["10.0.7.0/24".parse().expect("a subnet")];
     for node in [0, 1] {
         let added = lab.container(node, &[(APP, other(10 + node as u8))]);
         lab.containers[added].space.ip("route add 10.0.1.0/24 dev eth0");

@@ -91,7 +91,7 @@ fn derived_ingress_entry(inputs: &OverlayInputs<'_>, entries: &[NetworkEntry]) -
         .find(|entry| entry.ingress && entry.vni == local.vni)?;
     Some(NetworkEntry {
         subnet: ingress_ipv6::SUBNET.into(),
-        more_subnets: false,
+        more_subnets: Vec::new(),
         gateway: ingress_ipv6::GATEWAY.into(),
         ..*ipv4
     })
@@ -106,12 +106,15 @@ fn network_entry(
 ) -> Result<NetworkEntry, String> {
     let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
     let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
-    let subnet = ipam.subnet.parse().map_err(|_| invalid("subnet", &ipam.subnet))?;
+    let parse = |ipam: &IpamConfig| ipam.subnet.parse().map_err(|_| invalid("subnet", &ipam.subnet));
+    let subnet = parse(ipam)?;
+    let others = subnets.iter().skip(1).copied();
+    let more_subnets = others.map(parse).collect::<Result<Vec<_>, String>>()?;
     let gateway = parse_ip(&ipam.gateway).ok_or_else(|| invalid("gateway", &ipam.gateway))?;
     Ok(NetworkEntry {
         vni: network.vni,
         subnet,
-        more_subnets: subnets.len() > 1,
+        more_subnets,
         gateway,
         mtu: network_mtu(
             container_mtu(network, mtu),

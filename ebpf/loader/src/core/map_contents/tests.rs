@@ -42,7 +42,7 @@ fn network(subnet: &str, gateway: IpAddr) -> NetworkEntry {
     NetworkEntry {
         vni: 4097,
         subnet: subnet.parse().expect("a subnet"),
-        more_subnets: false,
+        more_subnets: Vec::new(),
         gateway,
         mtu: 1450,
         internal: false,
