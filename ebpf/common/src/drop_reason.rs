@@ -24,7 +24,7 @@ macro_rules! drop_reasons {
 drop_reasons! {
     /// The packet is shorter than its headers claim.
     Malformed = 1, "malformed packet";
-    UnsupportedProtocol = 2, "protocol not carried (broadcast, multicast, non-IP, or IPv6 on a network without it)";
+    UnsupportedProtocol = 2, "protocol not carried (non-IP, IPv6 on a network without it, or broadcast or multicast that is not UDP or is on ingress)";
     UnknownInterface = 3, "interface belongs to no endpoint";
     SpoofedMac = 4, "source MAC is not the container's";
     SpoofedAddress = 5, "source address is not the container's (a router needs the label skep.network.sources)";
@@ -85,6 +85,10 @@ drop_reasons! {
     /// local container.
     OtherNetwork = 54, "to a container's own address from outside of its network";
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
+    MembershipReport = 60, "IGMP or MLD (harmless: every container gets the multicast of all groups)";
+    NoReceiver = 61, "broadcast or multicast that no other container on this node may receive";
+    MulticastLimit = 62, "broadcast or multicast over the sender's rate limit, or for over 1,024 containers";
+    CopyFailed = 63, "copy of a broadcast or multicast for a container that is starting, stopping or overloaded";
 }
 
 impl DropReason {

@@ -39,6 +39,9 @@ macro_rules! with_maps {
                 HOST_ALIASES: HashMap<u32, HostAliasValue>, 16_384, host_aliases;
                 ROUTERS: HashMap<EndpointKey, RouterValue>, 16_384, routers;
                 INTERFACES: HashMap<u32, InterfaceValue>, 16_384, interfaces;
+                MULTICAST_RECEIVERS: HashMap<u32, Receivers>, 16_384, multicast_receivers;
+                /// The set of the broadcast addresses of all IPv4 subnets. The value is unused.
+                BROADCAST_ADDRESSES: HashMap<EndpointKey, u32>, 16_384, broadcast_addresses;
                 UPLINKS: HashMap<u32, UplinkValue>, 4096, uplinks;
                 /// This node's own addresses, and the swarm's floating IPs.
                 OWN_ADDRESSES: HashMap<Address, OwnAddressValue>, 4096, own_addresses;
@@ -74,6 +77,9 @@ macro_rules! with_maps {
                 /// evaluated again.
                 POLICY_GENERATION: Array<u32>, Fixed(1), Inherited;
                 VIOLATIONS: LruHashMap<ViolationKey, u64>, Fixed(2048), Pinned;
+                /// The recent broadcast and multicast datagrams of containers under network policy. See
+                /// `multicast_replies.rs`.
+                MULTICAST_QUERIES: LruHashMap<QueryKey, QueryValue>, Fixed(2048), Inherited;
                 ROWS: Array<Row>, Fixed(MAX_ROWS), Pinned;
                 TASKS: Array<TaskValue>, Fixed(MAX_TASKS), Pinned;
                 /// Established flows. Only user space evicts them. Entries are allocated on demand, because
@@ -145,6 +151,8 @@ macro_rules! with_maps {
                 /// The number of UDP flows that were opened in the current second, for each hash bucket of
                 /// sender addresses.
                 UDP_QUOTAS: Array<UdpQuota>, SENDER_BUCKETS;
+                /// The number of multicast copies in the current second, for each bucket of containers.
+                MULTICAST_QUOTAS: Array<CopyQuota>, MULTICAST_BUCKETS;
                 /// Scratch space for data that does not fit on the 512-byte stack. The programs never preempt
                 /// each other on one CPU.
                 SCRATCH: PerCpuArray<Scratch<u32>>, 1;

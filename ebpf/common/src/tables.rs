@@ -470,8 +470,8 @@ const _: () = assert!(size_of::<AllowedKey>() == 20);
 mod pod {
     use super::*;
     use crate::{
-        EgressKey, FlowKey, FlowValue, FragmentKey, FragmentValue, Ports, ResolvedValue, RuleKey, Sample,
-        ViolationKey, Workload,
+        EgressKey, FlowKey, FlowValue, FragmentKey, FragmentValue, Ports, Receivers, ResolvedValue, RuleKey,
+        Sample, ViolationKey, Workload,
     };
 
     macro_rules! pod {
@@ -499,6 +499,7 @@ mod pod {
         EndpointValue,
         HostAliasValue,
         RouterValue,
+        Receivers,
         BackendKey,
         BackendValue,
         NodeValue,

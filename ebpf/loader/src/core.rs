@@ -5,7 +5,7 @@
 //! reach published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs
 //! to a kernel without BTF. `task_list_history` versions the task lists, and `flow_routes` finds displaced
 //! flows. `uplink_map` lists the interfaces on which outside traffic arrives. `link_local` adds the
-//! containers' link-local addresses.
+//! containers' link-local addresses, and `multicast` lists the receivers of broadcast and multicast.
 
 pub mod backend_rows;
 pub mod btf_fallback;
@@ -16,6 +16,7 @@ pub mod free_list;
 pub mod link_local;
 pub mod local_addresses;
 pub mod map_contents;
+pub mod multicast;
 pub mod policy;
 pub mod port_groups;
 pub mod slot_allocator;

@@ -7,7 +7,8 @@
 //! [`flood_detection`] detects SYN floods. [`mesh`] chooses a task. [`flow_sampler`] samples packets for
 //! `skep flows`. [`host_socket_rules`] decides how the node's own processes connect to published ports, and
 //! which ports they cannot bind. [`verdict`] says what happens to a packet, and [`policy_decision`] whether a
-//! connection is allowed. [`scalar`] passes both between eBPF functions.
+//! connection is allowed. [`scalar`] passes both between eBPF functions. [`multicast`] limits broadcast and
+//! multicast.
 #![no_std]
 
 pub mod checksum;
@@ -18,6 +19,7 @@ pub mod headers;
 pub mod host_socket_rules;
 pub mod invalid_packets;
 pub mod mesh;
+pub mod multicast;
 pub mod nat;
 pub mod neighbour;
 pub mod packet;

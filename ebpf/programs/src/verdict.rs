@@ -32,6 +32,8 @@ impl Verdict {
     pub const TO_TUNNEL: Self = Self(3);
     /// The packet is ARP or neighbour discovery, which `arp.rs` and `neighbour.rs` answer.
     pub const NEIGHBOUR: Self = Self(4);
+    /// The packet is broadcast or multicast, which `multicast.rs` delivers.
+    pub const MULTICAST: Self = Self(5);
     /// Drop the packet, and reply with an ICMP "packet too big" error. The error has the source
     /// `scratch.reply.icmp_source_be` and reports `scratch.network.mtu`. It is sent at the end of the
     /// program.
@@ -122,6 +124,7 @@ mod tests {
             Verdict::UNDECIDED,
             Verdict::TO_TUNNEL,
             Verdict::NEIGHBOUR,
+            Verdict::MULTICAST,
         ];
         for (at, verdict) in all.iter().enumerate() {
             assert!(!verdict.is_drop() && !verdict.needs_reply(), "{verdict:?}");

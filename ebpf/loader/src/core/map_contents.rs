@@ -10,10 +10,11 @@ use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_LEAF,
     ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6,
     NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue,
-    OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, RouterValue,
-    RuleKey, SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
+    OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, Receivers,
+    RouterValue, RuleKey, SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
+use crate::core::multicast;
 use crate::core::uplink_map::uplinks;
 use crate::tables::{NetworkEntry, RouterEntry, Tables};
 
@@ -77,6 +78,8 @@ pub fn contents(
     add_services(&mut contents, tables);
     contents.host_aliases = host_aliases(tables, &contents.networks);
     contents.routers = tables.routers.iter().map(router).collect();
+    contents.multicast_receivers = multicast::receivers(&contents.interfaces, &contents.networks);
+    contents.broadcast_addresses = multicast::broadcast_addresses(&tables.networks);
     contents
 }
 

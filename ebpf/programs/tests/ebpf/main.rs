@@ -23,6 +23,7 @@ mod load_retries;
 mod malformed;
 mod many_ports;
 mod mesh_traffic;
+mod multicast;
 mod netns;
 mod overlay_traffic;
 mod packets;

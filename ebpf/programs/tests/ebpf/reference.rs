@@ -13,6 +13,7 @@ use skep_ebpf_loader::*;
 use crate::lab::{Lab, MESH, RESOLVER, node_address};
 use crate::packets::{ICMP, TCP, UDP};
 
+const IGMP: u8 = 2;
 /// VNI of mesh packets on their first hop.
 const MESH_VNI: u32 = 1;
 /// UDP port of VXLAN.
@@ -333,8 +334,14 @@ impl Reference {
         if let Some(reason) = packet.invalid_reason() {
             return drop(reason);
         }
+        let is_multicast = packet.destination.is_multicast() || packet.destination.is_broadcast();
         if packet.destination.octets()[0] >= 224 {
-            return drop(DropReason::UnsupportedProtocol);
+            if packet.carried == IGMP {
+                return drop(DropReason::MembershipReport);
+            }
+            if packet.carried != UDP || !is_multicast {
+                return drop(DropReason::UnsupportedProtocol);
+            }
         }
         let mut allowed = Vec::new();
         if packet.offset > 0 {
@@ -343,6 +350,10 @@ impl Reference {
         for (source_port, destination_port) in self.ports(vni, &packet) {
             packet.flow.source_port = source_port;
             packet.flow.destination_port = destination_port;
+            if is_multicast {
+                allowed.extend(self.multicast(vni, packet.source));
+                continue;
+            }
             if packet.destination == RESOLVER {
                 allowed.extend(self.resolver(&packet.flow));
                 continue;
@@ -352,6 +363,19 @@ impl Reference {
             allowed.extend(verdicts);
         }
         allowed
+    }
+
+    /// The packet itself goes to the receiver with the highest interface index.
+    fn multicast(&self, vni: u32, source: Ipv4Addr) -> Allowed {
+        if self.tables.networks.iter().any(|n| n.vni == vni && n.ingress) {
+            return drop(DropReason::UnsupportedProtocol);
+        }
+        let endpoints = self.tables.endpoints.iter();
+        let others = endpoints.filter(|entry| entry.vni == vni && v4(entry.address) != source);
+        match others.filter_map(|entry| Some(entry.local?.ifindex)).max() {
+            Some(ifindex) => vec![redirect(Redirect::Plain, ifindex)],
+            None => drop(DropReason::NoReceiver),
+        }
     }
 
     fn resolver(&self, flow: &Flow) -> Allowed {

@@ -305,9 +305,9 @@ fn policy() -> Vec<Case> {
             Expect::Drop(DropReason::SpoofedMac),
         ),
         case(
-            "multicast",
+            "TCP to a multicast address",
             From::Here,
-            here(Ipv4Addr::new(224, 0, 0, 251)),
+            container_frame(HERE, Ipv4Addr::new(224, 0, 0, 251), TCP, 53),
             Expect::Drop(DropReason::UnsupportedProtocol),
         ),
     ]

@@ -1,7 +1,7 @@
 //! Handles packets from containers. Drops packets with a forged IP or MAC source, and keeps internal networks
 //! closed to the outside. `vip.rs` handles packets to a virtual IP, and `mesh.rs` handles replies to clients
 //! of published ports. This file handles packets to the outside, to the nodes' control ports, to the DNS
-//! resolver and to containers on other nodes.
+//! resolver and to containers on other nodes. `multicast.rs` handles broadcast and multicast.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
@@ -23,7 +23,9 @@ use crate::maps::{
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
-use crate::{arp, flows, gwbridge, mesh, policy, port_collisions, router_containers, transmit, vip};
+use crate::{
+    arp, flows, gwbridge, mesh, multicast, policy, port_collisions, router_containers, transmit, vip,
+};
 
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Verdict = Verdict::drop(DropReason::SpoofedAddress);
@@ -38,6 +40,7 @@ pub fn run<A: Family>(
     match admit(skb, scratch) {
         Verdict::UNDECIDED => {}
         Verdict::NEIGHBOUR => return handle_neighbour(skb, scratch),
+        Verdict::MULTICAST => return multicast::deliver(skb, scratch),
         FOREIGN_SOURCE if A::KEY_BIT == 0 => {
             return router_containers::from_container(skb, scratch, FOREIGN_SOURCE);
         }
@@ -104,9 +107,8 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    // The overlay does not flood multicast or broadcast.
-    if destination_be.is_multicast() {
-        return Verdict::drop(DropReason::UnsupportedProtocol);
+    if destination_be.is_multicast() || multicast::is_subnet_broadcast(skb, scratch) {
+        return Verdict::MULTICAST;
     }
     Verdict::UNDECIDED
 }

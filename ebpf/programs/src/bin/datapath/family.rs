@@ -8,6 +8,7 @@ use skep_ebpf_common::{
 };
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::Headers;
+use skep_ebpf_programs::multicast::unsupported_reason;
 use skep_ebpf_programs::neighbour::is_discovery;
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -155,13 +156,16 @@ impl Family for Address {
         }
     }
 
-    /// Drops multicast. Containers send multicast listener reports, but the overlay has no multicast routers.
+    /// Drops unsupported multicast before its source is checked. A listener report may have the source `::`
+    /// (RFC 3810, 5.2.13), and must not count as spoofed.
     #[inline(always)]
     fn classify(headers: &Headers<Self>) -> Verdict {
         if is_discovery(headers) {
             Verdict::NEIGHBOUR
-        } else if headers.destination_be.is_multicast() {
-            Verdict::drop(DropReason::UnsupportedProtocol)
+        } else if headers.destination_be.is_multicast()
+            && let Some(reason) = unsupported_reason(headers)
+        {
+            Verdict::drop(reason)
         } else {
             Verdict::UNDECIDED
         }

@@ -27,6 +27,8 @@ mod liveness_echo;
 mod maps;
 mod mesh;
 mod migration_passthrough;
+mod multicast;
+mod multicast_replies;
 mod neighbour;
 mod overlay;
 mod policy;

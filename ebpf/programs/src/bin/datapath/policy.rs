@@ -21,6 +21,7 @@ use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
+use crate::multicast_replies;
 use crate::policy_rules;
 use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
 use crate::skb::Skb;
@@ -147,6 +148,19 @@ pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Verdict 
     check(scratch, LocalEnds::RECEIVER)
 }
 
+/// Checks a copy of a multicast packet along `scratch.policy.path`. Returns [`Verdict::UNDECIDED`] if it may
+/// pass. Creates no flow, because the copies of one packet could evict the flows of many connections.
+#[inline(always)]
+pub fn check_copy<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
+    scratch.policy.pattern = 0;
+    let decision = policy_rules::evaluate(scratch, 0);
+    if decision.is_enforced() {
+        return reject(scratch, decision, LocalEnds::SENDER);
+    }
+    report(scratch, decision, LocalEnds::SENDER);
+    Verdict::UNDECIDED
+}
+
 global! {
     /// Checks a packet along `scratch.policy.path`. Returns [`Verdict::UNDECIDED`] if it may pass. Overwrites
     /// `scratch.packet.key` and `scratch.packet.value`.
@@ -262,7 +276,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
     scratch.policy.pattern = 0;
     let decision = policy_rules::evaluate(scratch, 0);
     if decision != Decision::ALLOW {
-        if is_untracked_reply(scratch, decision, local) {
+        if is_untracked_reply(scratch, decision, local) || multicast_replies::is_reply(scratch, local) {
             return Verdict::UNDECIDED;
         }
         if decision.is_enforced() {

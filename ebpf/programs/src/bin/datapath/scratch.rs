@@ -10,7 +10,8 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, Row, RuleKey, Workload,
+    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row, RuleKey,
+    Workload,
 };
 use skep_ebpf_programs::flow_sampler::Sampler;
 use skep_ebpf_programs::headers::{Headers, Tuple};
@@ -37,6 +38,7 @@ pub struct Scratch<A> {
     pub mesh: MeshScratch,
     pub selection: Selection,
     pub policy: PolicyScratch<A>,
+    pub multicast: MulticastScratch,
     /// The packet sampler's state (`flow_monitor.rs`). It is kept here because a separate map would cost a
     /// helper call on older kernels.
     pub sampler: Sampler,
@@ -191,6 +193,15 @@ pub struct PolicyScratch<A> {
     pub is_reply_only: u32,
     /// The drop reason that a rule in audit mode would have caused, or 0. `flow_monitor.rs` reports it.
     pub audited: u32,
+}
+
+/// The scratch data of `multicast.rs` and `multicast_replies.rs`.
+#[repr(C)]
+pub struct MulticastScratch {
+    /// The key of `MULTICAST_QUERIES`. Its padding is never written, and so stays zero.
+    pub query: QueryKey,
+    /// The interface of the last receiver that was found, or 0. That receiver has no copy yet.
+    pub pending: u32,
 }
 
 /// The bytes that encapsulation adds: the outer IP, UDP and VXLAN headers, and the inner Ethernet header.

@@ -118,6 +118,12 @@ impl Skb {
         unsafe { (*self.0).mark = mark };
     }
 
+    /// Whether the packet's type is PACKET_BROADCAST.
+    #[inline(always)]
+    pub fn is_broadcast(&self) -> bool {
+        unsafe { (*self.0).pkt_type == 1 }
+    }
+
     /// Whether the packet's type is PACKET_OTHERHOST.
     #[inline(always)]
     pub fn is_for_another_host(&self) -> bool {

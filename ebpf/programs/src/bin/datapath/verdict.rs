@@ -18,11 +18,7 @@ pub fn finish(skb: &mut Skb, verdict: Verdict) -> i32 {
         let reason = verdict.reason_number();
         skb.set_outcome(Outcome::Dropped);
         skb.set_cb(1, reason);
-        count(3);
-        if let Some(slot) = DROPS.get_ptr_mut(reason) {
-            // SAFETY: this CPU's own slot.
-            unsafe { *slot += 1 };
-        }
+        count_drop(reason);
         if verdict.is_replied() {
             skb.set_cb(3, REPLY_SENT);
             return TC_ACT_REDIRECT;
@@ -38,6 +34,22 @@ pub fn finish(skb: &mut Skb, verdict: Verdict) -> i32 {
     skb.set_outcome(Outcome::Passed);
     count(1);
     TC_ACT_UNSPEC
+}
+
+/// Counts a copy of a multicast packet as received and dropped. `reason` is the number of the drop reason.
+#[inline(always)]
+pub fn count_dropped_copy(reason: u32) {
+    count(0);
+    count_drop(reason);
+}
+
+#[inline(always)]
+fn count_drop(reason: u32) {
+    count(3);
+    if let Some(slot) = DROPS.get_ptr_mut(reason) {
+        // SAFETY: this CPU's own slot.
+        unsafe { *slot += 1 };
+    }
 }
 
 /// Increments a counter. The slots 0 to 3 count received, passed, redirected and dropped packets.
