@@ -94,12 +94,16 @@ fn container_name(end: &FlowEnd) -> Option<String> {
 }
 
 /// Returns how an egress rule names the destination `end`, or `None` if connections to it need no egress
-/// rule. They need none if they go to the node's DNS server, or to a container other than the gateway.
+/// rule. They need none if they go to the node's DNS server, to a container other than the gateway, or to a
+/// multicast group.
 fn destination(end: &FlowEnd) -> Option<String> {
     if let Some(name) = container_name(end) {
         return (name == gateway::NAME).then_some(name);
     }
     let address: IpAddr = end.address.parse().ok()?;
+    if address.is_multicast() || matches!(address, IpAddr::V4(address) if address.is_broadcast()) {
+        return None;
+    }
     if end.port == 53 && matches!(address, IpAddr::V4(address) if address.is_link_local()) {
         return None;
     }
@@ -166,6 +170,8 @@ mod tests {
             (&web, &end("", "203.0.113.8", 80), ""),
             (&web, &end("", "fd00::7", 25), ""),
             (&web, &end("", "169.254.1.53", 53), ""),
+            (&web, &end("", "239.255.255.250", 1900), ""),
+            (&web, &end("", "255.255.255.255", 1900), ""),
             (&end("blog", "10.0.1.4", 40_000), &db, "IngressRule"),
         ] {
             suggestions.add(&Flow {
