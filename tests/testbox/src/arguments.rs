@@ -9,6 +9,8 @@ pub const USAGE: &str = "usage: skep-testbox <command>
   stream URL --seconds N      read lines for N seconds; prints the longest gap
   udp ADDRESS:PORT [--count N] [--timeout-ms N]
                               the same as get, one datagram each
+  discover ADDRESS:PORT --source ADDRESS
+                              one broadcast or multicast datagram; the address of each other host that replies
   session ADDRESS:PORT --kind echo|idle|stream|udp [--count N] [--seconds N] [--interval-ms N] [--rate BYTES/S]
           [--source ADDRESS] [--grace-ms N]
                               N long-lived sessions; one JSON line when all are open, one for each at the end

@@ -6,6 +6,7 @@ mod arp;
 mod availability;
 mod cable;
 mod connect;
+mod discover;
 mod fetch;
 mod init;
 mod json;
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         "get" => fetch::get(&rest),
         "stream" => fetch::stream(&rest),
         "udp" => fetch::udp(&rest),
+        "discover" => discover::discover(&rest),
         "session" => session::session(&rest),
         "websocket" => websocket::websocket(&rest),
         "connect" => connect::connect(&rest),
