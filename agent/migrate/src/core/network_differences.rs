@@ -72,12 +72,6 @@ fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator
             "its settings name an interface that will not exist, because containers have none on docker_gwbridge",
         ),
         (
-            overlays > 0
-                && (addresses.iter().any(IpAddr::is_multicast)
-                    || tokens.iter().any(|word| word.contains("multicast"))),
-            "its settings mention multicast, which overlay networks do not carry, even within one node",
-        ),
-        (
             in_mesh && ingress.any(|subnet| addresses.iter().any(|address| subnet.contains(address))),
             "its settings name an address of the ingress network, but clients will come from their own addresses",
         ),
@@ -192,7 +186,6 @@ mod tests {
         };
         assert_eq!(notes("BIND=eth0", "CAP_CHOWN"), "");
         assert!(notes("WG_DEVICE=eth1", "").contains("interface"));
-        assert!(notes("GROUP=239.1.2.3:5000", "").contains("multicast"));
         assert!(notes("", "CAP_NET_ADMIN").contains("skep.network.sources"));
     }
 
