@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
+use crate::core::constants::ADMITTED_MTU;
+
 /// The index of `lo` in every network namespace.
 pub const LOOPBACK_INDEX: u32 = 1;
 /// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this
@@ -120,13 +122,22 @@ impl Snapshot {
     }
 }
 
+/// The MTU of one of [`NODE_LINKS`], given the overlay's MTU. The node routes nothing through `skep1`, so
+/// that interface's MTU only limits what it receives.
+pub fn node_link_mtu(name: &str, overlay_mtu: u32) -> u32 {
+    match name {
+        HOST_PEER_NAME => ADMITTED_MTU,
+        _ => overlay_mtu,
+    }
+}
+
 /// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the
 /// resolver's address.
 pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_intact = |name: &str, index: u32| {
         snapshot
             .by_name(name)
-            .is_some_and(|link| link.index == index && link.mtu == mtu && link.up)
+            .is_some_and(|link| link.index == index && link.mtu == node_link_mtu(name, mtu) && link.up)
     };
     let host = snapshot.by_name(HOST_NAME);
     NODE_LINKS

@@ -30,6 +30,8 @@ pub struct NextHop {
     pub gateway: Option<Ipv4Addr>,
     /// The preferred source address.
     pub source: Option<Ipv4Addr>,
+    /// The route's own MTU, in bytes.
+    pub mtu: Option<u32>,
 }
 
 /// Routes by destination.

@@ -12,6 +12,7 @@ use crate::io::namespace::Namespace;
 use crate::io::sysctl;
 use crate::links::core::interfaces::{
     HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, NODE_LINKS, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
+    node_link_mtu,
 };
 use crate::links::io::netlink::{LinkError, Links};
 
@@ -58,6 +59,7 @@ impl Links {
         let tunnel = find(&snapshot, TUNNEL_NAME)?;
         let host_peer = find(&snapshot, HOST_PEER_NAME)?;
         for link in [vxlan, tunnel, host, host_peer] {
+            let mtu = node_link_mtu(&link.name, mtu);
             if link.mtu != mtu || !link.up {
                 let change = LinkUnspec::new_with_index(link.index).mtu(mtu).up().build();
                 self.set("set up", &link.name, change).await?;

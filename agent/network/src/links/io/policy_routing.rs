@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
+};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use rtnetlink::{IpVersion, RouteMessageBuilder};
 
@@ -183,6 +185,7 @@ fn read_routes(messages: &[RouteMessage], table: u32) -> Routes {
 fn read_route(route: &RouteMessage) -> Option<(IpNet, NextHop)> {
     let mut destination: Option<IpAddr> = None;
     let mut source = None;
+    let mut mtu = None;
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => destination = Some((*address).into()),
@@ -190,6 +193,12 @@ fn read_route(route: &RouteMessage) -> Option<(IpNet, NextHop)> {
                 destination = Some((*address).into())
             }
             RouteAttribute::PrefSource(RouteAddress::Inet(address)) => source = Some(*address),
+            RouteAttribute::Metrics(metrics) => {
+                mtu = metrics.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                });
+            }
             _ => {}
         }
     }
@@ -201,6 +210,7 @@ fn read_route(route: &RouteMessage) -> Option<(IpNet, NextHop)> {
             ifindex,
             gateway,
             source,
+            mtu,
         },
     ))
 }
@@ -230,9 +240,12 @@ fn route_message(destination: IpNet, hop: &NextHop) -> RouteMessage {
 }
 
 fn in_table<T>(route: RouteMessageBuilder<T>, hop: &NextHop) -> RouteMessage {
-    route
+    let mut route = route
         .output_interface(hop.ifindex)
         .table_id(TABLE)
         .protocol(OWN)
-        .build()
+        .build();
+    let metrics = hop.mtu.map(|mtu| vec![RouteMetric::Mtu(mtu)]);
+    route.attributes.extend(metrics.map(RouteAttribute::Metrics));
+    route
 }
