@@ -29,4 +29,5 @@ pub use skep_ebpf_common::{
     PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, Redirect, RuleKey, TUNNEL_ADDRESSES, ViolationKey,
     Workload, published,
 };
+pub use skep_ebpf_common::{ADMITTED_MARK, ADMITTED_WITHOUT_DF, UNFILTERED_MARK};
 pub use tables::*;

@@ -318,6 +318,18 @@ fn mesh() -> Lab {
 }
 
 #[test]
+fn node_with_firewall_rules_refuses_only_its_own_clients() {
+    let mut lab = mesh();
+    lab.tables.published_v6[0].flags = published::DOCKER_USER;
+    lab.sync_one(0);
+    assert_refused(&lab.client, node_address_v6(1), 8080);
+    let output: Vec<String> = (0..40)
+        .map(|_| fetch(&lab.client, node_address_v6(3), 8080).expect("published"))
+        .collect();
+    assert!(output.iter().any(|s| s.starts_with("task10")), "{output:?}");
+}
+
+#[test]
 fn published_port_works_on_every_node_and_keeps_client_address() {
     let lab = mesh();
     for node in 1..=3 {

@@ -1,6 +1,6 @@
 //! Handles packets that the node's own processes send to published ports. `socket_hooks.rs` redirects these
 //! connections into the node's own veth pair. The agent's flow announcements arrive on that pair too.
-//! `gwbridge.rs` handles all other packets on it.
+//! `docker_user.rs` and `gwbridge.rs` handle all other packets on it.
 
 use skep_ebpf_common::{DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_placeholder};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
@@ -12,7 +12,7 @@ use crate::headers::read_headers;
 use crate::maps::{is_host_placeholder, node};
 use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
-use crate::{arp, flow_routes, flows, gwbridge, mesh};
+use crate::{arp, docker_user, flow_routes, flows, gwbridge, mesh};
 
 #[inline(always)]
 pub fn run(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
@@ -29,6 +29,9 @@ pub fn run(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
         return Verdict::drop(DropReason::Malformed);
     }
     scratch.reply.return_path = ReturnPath::Plain;
+    if docker_user::is_admitted(skb) {
+        return docker_user::resume(skb, scratch);
+    }
     let destination_be = scratch.packet.headers.destination_be;
     if !is_host_placeholder(destination_be) {
         return gwbridge::from_host(skb, scratch);

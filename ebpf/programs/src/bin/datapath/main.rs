@@ -11,6 +11,7 @@ mod backend_row;
 mod bounded_loops;
 mod container;
 mod deny_list;
+mod docker_user;
 mod family;
 mod fast_path;
 mod flood_protection;

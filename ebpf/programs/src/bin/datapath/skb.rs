@@ -114,6 +114,11 @@ impl Skb {
     }
 
     #[inline(always)]
+    pub fn mark(&self) -> u32 {
+        unsafe { (*self.0).mark }
+    }
+
+    #[inline(always)]
     pub fn set_mark(&mut self, mark: u32) {
         unsafe { (*self.0).mark = mark };
     }

@@ -5,7 +5,7 @@
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
     ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, FLOW_FLOATING_IP, ORIGIN_UPLINK,
-    OWN_DEDICATED, OWN_FLOATING_IP, published,
+    OWN_DEDICATED, OWN_FLOATING_IP, UNFILTERED_MARK, published,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -20,7 +20,8 @@ use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
-    allow_list, arp, deny_list, flows, liveness_echo, mesh, migration_passthrough, neighbour, reject,
+    allow_list, arp, deny_list, docker_user, flows, liveness_echo, mesh, migration_passthrough, neighbour,
+    reject,
 };
 
 /// The offset of the UDP payload in an IP packet without options.
@@ -121,6 +122,14 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     if scratch.packet.headers.opens() && is_own(scratch.packet.headers.source_be) {
         return Verdict::drop(DropReason::Martian);
+    }
+    if docker_user::applies(&scratch.port, &scratch.packet.headers) {
+        // The firewall returns only IPv4 packets to the data plane.
+        if A::KEY_BIT != 0 {
+            return Verdict::refuse(DropReason::NotAllowed);
+        }
+        skb.set_mark(UNFILTERED_MARK);
+        return Verdict::PASS;
     }
     scratch.mesh.entry = node();
     scratch.mesh.origin = u32::from(ORIGIN_UPLINK);
