@@ -102,6 +102,7 @@ pub async fn start(
         driver.links().snapshot().await?,
         interfaces.indexes(),
         interfaces.mtu(),
+        watcher::initial_user_rules().await,
     );
     let mut startup = Startup {
         config: config.clone(),
@@ -364,6 +365,7 @@ impl Startup {
             bridges,
         ));
         let routes = features.data_plane.flow_routes();
+        let ingress_address = self.sinks.ingress_address.subscribe();
         let sources = Sources {
             desired: self.desired.clone(),
             alive: probes.probe.alive.clone(),
@@ -371,7 +373,7 @@ impl Startup {
             withdrawn: probes.probe.withdrawn.clone(),
             tunnel: tunnel.state.clone(),
             locals: self.driver.connected_endpoints(),
-            firewall: self.spawn_with(|_, status| watcher::run(status)),
+            firewall: self.spawn_with(|_, status| watcher::run(status, ingress_address)),
             ipsec: PolicyEvents::subscribe(),
             ban_table: features.ban_table.status(),
             nft_ended: features.firewall.background_ended(),

@@ -10,6 +10,7 @@ mod table;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use skep_tests::client::replies;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Engine, Node, swarm, until};
@@ -174,11 +175,14 @@ impl<'a> Side<'a> {
                 .find(|(other, _)| self.is_skep && other == probe);
             self.expect(*probe, difference.map_or(*outcome, |(_, outcome)| *outcome))
         });
+        let checked = checked.and_then(|()| self.run_without_agent(row));
         let failure = match checked {
             Ok(()) => None,
             Err(error) => Some(format!(
                 "{error:#}\n{}",
-                self.sh(&format!("iptables -S; ip6tables -S; {ROUTING}"))?
+                self.sh(&format!(
+                    "iptables -v -S; ip6tables -S; nft list table ip skep_user 2>&1 || true; {ROUTING}"
+                ))?
             )),
         };
         self.sh(row.undo)?;
@@ -191,6 +195,25 @@ impl<'a> Side<'a> {
             Ok(Some(()))
         })?;
         Ok(failure)
+    }
+
+    fn run_without_agent(&self, row: &Row) -> Result<()> {
+        let Some((script, expected)) = row.without_agent else {
+            return Ok(());
+        };
+        if self.is_skep {
+            self.node().stop_agent(Signal::SIGTERM)?;
+        }
+        let mut probes = expected
+            .iter()
+            .filter(|(probe, _)| self.is_skep || probe.runs_in_swarm());
+        let checked = self
+            .sh(script)
+            .and_then(|_| probes.try_for_each(|(probe, outcome)| self.expect(*probe, *outcome)));
+        if self.is_skep {
+            self.node().start_agent()?;
+        }
+        checked.context("without the agent")
     }
 
     fn restart_agent(&self, options: &[&str]) -> Result<()> {
@@ -223,14 +246,16 @@ impl<'a> Side<'a> {
             Probe::LanToHostPort => "192.168.50.1:8081",
             Probe::InternetToHostPort => "192.168.50.101:8081",
             Probe::InternetToMeshPort => "192.168.50.101:8080",
+            Probe::LanToMeshPort | Probe::TaskToMeshPort => "192.168.50.1:8080",
             Probe::NodeToMeshPort => "127.0.0.1:8080",
         };
         let url = format!("http://{address}/");
         let get = ["get", &url, "--timeout-ms", "2000"];
         let output = match probe {
-            Probe::LanToHostPort | Probe::InternetToHostPort | Probe::InternetToMeshPort => {
-                self.cluster.client.testbox(&get)?
-            }
+            Probe::LanToHostPort
+            | Probe::LanToMeshPort
+            | Probe::InternetToHostPort
+            | Probe::InternetToMeshPort => self.cluster.client.testbox(&get)?,
             Probe::NodeToMeshPort => self.node().testbox(&get)?,
             _ => self
                 .node()

@@ -1,6 +1,7 @@
 //! Builds the text of the rules, and recognizes the events that report their removal.
 
 pub(crate) mod conntrack;
+pub(crate) mod docker_user;
 pub(crate) mod iptables_rules;
 pub(crate) mod nft_events;
 pub(crate) mod notrack;

@@ -16,7 +16,9 @@ pub enum Probe {
     InternetToHostPort,
     /// Docker's routing mesh needs IPVS, so host ports are the reference.
     InternetToMeshPort,
+    LanToMeshPort,
     NodeToMeshPort,
+    TaskToMeshPort,
 }
 
 /// The result of a probe.
@@ -32,16 +34,19 @@ pub enum Outcome {
 
 impl Probe {
     pub fn runs_in_swarm(self) -> bool {
-        !matches!(self, TaskToInternetV6 | InternetToMeshPort | NodeToMeshPort)
+        !matches!(
+            self,
+            TaskToInternetV6 | InternetToMeshPort | LanToMeshPort | NodeToMeshPort | TaskToMeshPort
+        )
     }
 
     /// The outcome on a host without any configuration.
     pub fn baseline(self) -> Outcome {
         match self {
-            TaskToInternet | TaskToMetadata | NodeToMeshPort => SeenAs("192.168.50.1"),
+            TaskToInternet | TaskToMetadata | NodeToMeshPort | TaskToMeshPort => SeenAs("192.168.50.1"),
             TaskToInternetV6 => SeenAs("2001:db8:50::1"),
             TaskToOtherNodesTask => SeenAsTask,
-            LanToHostPort => SeenAs("192.168.50.250"),
+            LanToHostPort | LanToMeshPort => SeenAs("192.168.50.250"),
             InternetToHostPort | InternetToMeshPort => SeenAs("203.0.113.1"),
         }
     }
@@ -60,6 +65,8 @@ pub struct Row {
     pub expected: &'static [(Probe, Outcome)],
     /// The outcomes in which Skep differs. `docs/reference/differences-from-swarm.md` must list each.
     pub differences: &'static [(Probe, Outcome)],
+    /// A second script, which runs while the node's agent is stopped, and the outcomes after it.
+    pub without_agent: Option<(&'static str, &'static [(Probe, Outcome)])>,
 }
 
 /// The defaults for rows that change only `DOCKER-USER`.
@@ -70,6 +77,7 @@ const ROW: Row = Row {
     agent_options: &[],
     expected: &[],
     differences: &[],
+    without_agent: None,
 };
 
 /// The outcomes on a host that sends everything but its LAN's traffic through the VPN.
@@ -113,6 +121,17 @@ pub const ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "a rule closes everything behind docker_gwbridge",
+        apply: "iptables -A DOCKER-USER -i eth0 -o docker_gwbridge -s 203.0.113.1 -j DROP",
+        expected: &[
+            (InternetToMeshPort, Dropped),
+            (InternetToHostPort, Dropped),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+        ],
+        differences: &[(InternetToHostPort, SeenAs("203.0.113.1"))],
+        ..ROW
+    },
+    Row {
         name: "only private networks may connect, as with ufw-docker",
         apply: "private=10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
                 iptables -A DOCKER-USER -s $private -j RETURN
@@ -121,17 +140,56 @@ pub const ROWS: &[Row] = &[
             (InternetToHostPort, Dropped),
             (InternetToMeshPort, Dropped),
             (LanToHostPort, SeenAs("192.168.50.250")),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
             (TaskToInternet, SeenAs("192.168.50.1")),
+            (TaskToMeshPort, SeenAs("192.168.50.1")),
         ],
-        differences: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
+        // ufw-docker opens a port of the routing mesh with such a rule.
+        without_agent: Some((
+            "iptables -I DOCKER-USER -d 172.16.0.0/12 -p tcp --dport 8080 -j ACCEPT",
+            &[
+                (InternetToMeshPort, SeenAs("203.0.113.1")),
+                (InternetToHostPort, Dropped),
+            ],
+        )),
         ..ROW
     },
     Row {
-        name: "one published port is closed to one client",
-        apply: "iptables -A DOCKER-USER -s 203.0.113.1 -p tcp -m conntrack --ctorigdstport 8081 -j REJECT",
+        name: "published ports are closed to one client",
+        apply: "iptables -A DOCKER-USER -s 203.0.113.1 -p tcp -m conntrack --ctorigdstport 8080:8081 -j REJECT",
         expected: &[
             (InternetToHostPort, Refused),
+            (InternetToMeshPort, Refused),
             (LanToHostPort, SeenAs("192.168.50.250")),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+        ],
+        without_agent: Some((
+            "iptables -A DOCKER-USER -p tcp -m conntrack --ctorigdst 192.168.50.1 -j REJECT",
+            &[(LanToHostPort, Refused), (LanToMeshPort, Refused)],
+        )),
+        ..ROW
+    },
+    Row {
+        name: "established connections and one client pass, and the rest is dropped",
+        apply: "iptables -A DOCKER-USER -m conntrack --ctstate ESTABLISHED,RELATED -j RETURN
+                iptables -A DOCKER-USER -s 192.168.50.250 -j RETURN
+                iptables -A DOCKER-USER -i eth0 -j DROP",
+        expected: &[
+            (InternetToHostPort, Dropped),
+            (InternetToMeshPort, Dropped),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+            (TaskToInternet, SeenAs("192.168.50.1")),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "all link-local addresses are blocked",
+        apply: "iptables -A DOCKER-USER -d 169.254.0.0/16 -j DROP
+                iptables -A DOCKER-USER -s 169.254.0.0/16 -j DROP",
+        expected: &[
+            (TaskToMetadata, Dropped),
+            (TaskToMeshPort, SeenAs("192.168.50.1")),
         ],
         ..ROW
     },

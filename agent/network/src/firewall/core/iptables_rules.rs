@@ -4,6 +4,8 @@
 //! The rules for forwarded packets override only the host's default, never a rule of the administrator. So
 //! they are not in DOCKER-USER, where every appended rule would come after them.
 
+use skep_ebpf_loader::{ADMITTED_MARK, ADMITTED_WITHOUT_DF};
+
 use crate::core::constants::RESOLVER;
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 use crate::port_forwarding::core::host::MARK_ACCEPTED;
@@ -45,8 +47,17 @@ impl Chain {
             // Lets containers reach their node's DNS and metrics.
             Chain::Input => vec![accept_rule(&format!("-i {NAME_PREFIX}+ -d {RESOLVER}"), COMMENT)],
             // Lets the node's processes reach published ports. Oracle's OS images reject all output to
-            // link-local addresses.
-            Chain::Output => vec![accept_rule(&format!("-o {HOST_NAME} -d 169.254.0.0/16"), COMMENT)],
+            // link-local addresses. The second rule is for the packets that DOCKER-USER has admitted.
+            Chain::Output => vec![
+                accept_rule(&format!("-o {HOST_NAME} -d 169.254.0.0/16"), COMMENT),
+                accept_rule(
+                    &format!(
+                        "-o {HOST_NAME} -m mark --mark {ADMITTED_MARK:#x}/{:#x}",
+                        !ADMITTED_WITHOUT_DF
+                    ),
+                    COMMENT,
+                ),
+            ],
         }
     }
 }
@@ -161,7 +172,8 @@ pub fn bridged_rule() -> Vec<String> {
     accept_rule("-m physdev --physdev-is-bridged", "skep-bridged")
 }
 
-fn accept_rule(matches: &str, comment: &str) -> Vec<String> {
+/// The `iptables` arguments of a rule that accepts what `matches` selects.
+pub fn accept_rule(matches: &str, comment: &str) -> Vec<String> {
     let rule = format!("{matches} -m comment --comment {comment} -j ACCEPT");
     rule.split(' ').map(str::to_string).collect()
 }

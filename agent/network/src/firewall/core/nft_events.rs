@@ -1,10 +1,12 @@
 //! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's
 //! interfaces from other tables. `nft flush ruleset` and `firewall-cmd --reload` do that.
-//! `io/watcher.rs` reacts to such a loss.
+//! `io/watcher.rs` reacts to such a loss. A new rule in `DOCKER-USER`, or a new jump to it, counts as a loss,
+//! because Skep's own rules must then be added or moved.
 //!
 //! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a
 //! four-byte `nfgenmsg`.
 
+use crate::firewall::core::iptables_rules::Chain;
 use crate::firewall::core::ruleset::TABLE;
 use crate::links::core::interfaces::NAME_PREFIX;
 
@@ -12,6 +14,7 @@ use crate::links::core::interfaces::NAME_PREFIX;
 const NFTABLES: u16 = 10 << 8;
 const NEW_TABLE: u16 = NFTABLES;
 const DELETED_TABLE: u16 = NFTABLES | 2;
+const NEW_RULE: u16 = NFTABLES | 6;
 const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
@@ -41,6 +44,7 @@ impl RuleLossDetector {
                 NEW_TABLE if is_for_table(message, TABLE) => self.table_lost = false,
                 NEW_TABLE if is_for_table(message, FIREWALLD_TABLE) => self.rules_lost = true,
                 DELETED_RULE if mentions_skep_interface(message) => self.rules_lost = true,
+                NEW_RULE if mentions_docker_user(message) => self.rules_lost = true,
                 NEW_GENERATION => {
                     is_lost |= self.table_lost || self.rules_lost;
                     *self = Self::default();
@@ -77,6 +81,11 @@ fn mentions_skep_interface(message: &[u8]) -> bool {
         && table_name(message)
             .windows(ours.len())
             .any(|window| window == ours)
+}
+
+fn mentions_docker_user(message: &[u8]) -> bool {
+    let name = Chain::DockerUser.name().as_bytes();
+    message.windows(name.len()).any(|window| window == name)
 }
 
 #[cfg(test)]
@@ -123,6 +132,8 @@ mod tests {
         assert!(detects(DELETED_RULE, "filter\0FORWARD\0skep"));
         assert!(!detects(DELETED_RULE, "filter\0FORWARD\0docker0"));
         assert!(!detects(DELETED_RULE, "skep_dns\0first\0skep"));
+        assert!(detects(NEW_RULE, "filter\0DOCKER-USER"));
+        assert!(!detects(NEW_RULE, "filter\0FORWARD\0skep"));
         assert!(detects(NEW_TABLE, "firewalld"));
         assert!(!detects(NEW_TABLE, "firewalld_policy_drop"));
     }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{
     CONFINED_MARK, GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables,
-    placeholders, published,
+    UNFILTERED_MARK, placeholders, published,
 };
 
 use crate::bridges::core::gwbridge::first_alias;
@@ -101,6 +101,7 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
 /// - A confined container reaches published ports as an outside client (see [`confined_chains`]).
+/// - A packet that must pass `DOCKER-USER` is dropped while the table of `docker_user.rs` is missing.
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address
@@ -138,6 +139,7 @@ table inet {TABLE} {{
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
+\t\tmeta mark {UNFILTERED_MARK:#x} counter drop
 \t}}
 \tchain skep_reply_only {{
 \t\t# Runs after conntrack.
@@ -269,7 +271,7 @@ fn confined_source(node_index: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(FIRST.to_bits() + node_index % COUNT)
 }
 
-fn placeholder_range() -> String {
+pub fn placeholder_range() -> String {
     format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS))
 }
 

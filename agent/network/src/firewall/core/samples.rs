@@ -16,8 +16,8 @@ use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
-use crate::firewall::core::notrack;
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
+use crate::firewall::core::{docker_user, notrack};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::source_port_remap;
 use crate::port_forwarding::core::host::HostTable;
@@ -31,7 +31,7 @@ const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Returns the sample scripts for `nft -f`.
-pub fn scripts() -> [String; 6] {
+pub fn scripts() -> [String; 7] {
     let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     [
         host_script(),
@@ -40,7 +40,16 @@ pub fn scripts() -> [String; 6] {
         notrack::NOTRACK_SCRIPT.to_string(),
         port_forwarding_script(),
         deny_script(),
+        docker_user_script(),
     ]
+}
+
+fn docker_user_script() -> String {
+    let rules = docker_user::DockerUser {
+        has_ipv4_rules: true,
+        has_ipv6_rules: false,
+    };
+    docker_user::script(&Tables::default(), rules)
 }
 
 fn deny_script() -> String {
@@ -230,6 +239,7 @@ mod tests {
             "tcp masquerade to :",
             "dnat to jhash ip saddr",
             "ct original zone set",
+            "dup to",
             "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

@@ -5,6 +5,7 @@
 //! chain of a hook (nft(8)).
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::process::Output;
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::core::tool_output::first_error;
+use crate::firewall::core::docker_user::{self, DockerUser};
 use crate::firewall::core::iptables_rules::{
     Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
     may_block, plan_forward,
 };
+use crate::firewall::io::nftables;
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
 
@@ -90,6 +93,49 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
     Ok(first_filter(&forward) == Some(Chain::DockerUser))
 }
 
+/// Finds out whether DOCKER-USER is in use and has rules of the administrator. Rules that `known` reports
+/// count as present, so that no port opens for longer than a reload of the firewall empties the chain.
+///
+/// # Errors
+/// When iptables or nft cannot be run.
+pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, ToolError> {
+    Ok(DockerUser {
+        has_ipv4_rules: known.has_ipv4_rules || has_user_rules(IPV4).await?,
+        has_ipv6_rules: known.has_ipv6_rules || has_user_rules(IPV6).await?,
+    })
+}
+
+async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
+    let listed = list(tool, Chain::DockerUser).await?.unwrap_or_default();
+    if !docker_user::has_rules(&listed) {
+        return Ok(false);
+    }
+    let forward = list(tool, Chain::Forward).await?.unwrap_or_default();
+    // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
+    // the chain admits.
+    Ok(first_filter(&forward) == Some(Chain::DockerUser) && !nftables::has_docker_table().await?)
+}
+
+/// Keeps the rule that accepts the routing mesh's packets to `address` at its position in FORWARD. Without an
+/// `address`, removes the rule.
+///
+/// # Errors
+/// When iptables refuses.
+pub(crate) async fn ensure_mesh_rule(address: Option<Ipv4Addr>) -> Result<(), ToolError> {
+    let forward = list(IPV4, Chain::Forward).await?.unwrap_or_default();
+    let change = docker_user::plan_accept(&forward, address);
+    for rule in &change.stale {
+        let operation = "remove the rule that accepts clients of the routing mesh";
+        run_checked(IPV4, operation, &["-D", Chain::Forward.name()], rule).await?;
+    }
+    if let Some((number, address)) = change.insert_at.zip(address) {
+        let operation = "add the rule that accepts clients of the routing mesh";
+        let (number, rule) = (number.to_string(), docker_user::accept_rule(address));
+        run_checked(IPV4, operation, &["-I", Chain::Forward.name(), &number], &rule).await?;
+    }
+    Ok(())
+}
+
 /// Removes Skep's rules from all chains.
 ///
 /// # Errors
@@ -103,7 +149,7 @@ pub async fn remove() -> Result<(), ToolError> {
             }
         }
     }
-    Ok(())
+    ensure_mesh_rule(None).await
 }
 
 /// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use crate::NetworkError;
 use crate::access::core::deny_list;
+use crate::core::nft_syntax::delete_table;
 use crate::core::problems::{FORWARDING_REMEDY, Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::notrack::NOTRACK_SCRIPT;
 use crate::firewall::core::ruleset::TABLE;
-use crate::firewall::core::samples;
+use crate::firewall::core::{docker_user, samples};
 use crate::io::tool_error::ToolError;
 use crate::io::{nft, sysctl};
 
@@ -33,6 +34,22 @@ pub async fn exists() -> Result<bool, ToolError> {
     nft::has_chain("inet", TABLE, "skep_postrouting").await
 }
 
+/// Whether the table that applies `DOCKER-USER` to the routing mesh exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_user_table() -> Result<bool, ToolError> {
+    nft::has_chain("ip", "skep_user", "skep_admit").await
+}
+
+/// Whether Docker uses its nftables backend.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_docker_table() -> Result<bool, ToolError> {
+    nft::has_chain("ip", "docker-bridges", "filter-FORWARD").await
+}
+
 /// Removes Skep's nftables tables if they exist.
 ///
 /// # Errors
@@ -40,7 +57,9 @@ pub async fn exists() -> Result<bool, ToolError> {
 pub async fn remove() -> Result<(), ToolError> {
     let dns_removal = rate_limit::script(&BTreeSet::new());
     let deny_removal = deny_list::removal_script();
-    let script = format!("{dns_removal}{deny_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    let user_removal = delete_table(docker_user::TABLE);
+    let script =
+        format!("{dns_removal}{deny_removal}{user_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     nft::apply("remove table skep", &script).await
 }
 

@@ -1,6 +1,7 @@
 //! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a
 //! restart of Docker (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the
 //! firewalld zone of its interfaces, and turns `ip_forward` on. The reconciler restores the nftables table.
+//! Also reports whether the host has rules in `DOCKER-USER`.
 //!
 //! The kernel notifies this task when Skep's table or rules are flushed. The task also checks regularly,
 //! because it gets no event when dockerd creates a chain or when iptables-legacy changes a rule. Firewall
@@ -9,6 +10,7 @@
 
 use std::future::pending;
 use std::io;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
@@ -16,9 +18,11 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::NetworkError;
+use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::io::nft_events::NftEvents;
 use crate::firewall::io::{firewalld, iptables, nftables};
 use crate::io::sysctl;
+use crate::io::tool_error::ToolError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a second check after rules were lost. dockerd may still be restoring its own chains
@@ -29,18 +33,40 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FirewallStatus {
     pub is_table_missing: bool,
+    /// `None` until a check has succeeded.
+    pub docker_user: Option<DockerUser>,
     /// A message for the user about each check or repair that failed.
     pub problems: Vec<String>,
 }
 
-/// Checks and repairs the firewall until this future is dropped.
-pub async fn run(status: watch::Sender<FirewallStatus>) {
+/// Returns the state of `DOCKER-USER` for the reconciler's first pass, which must not open the ports that an
+/// earlier agent has closed. After an error, assumes IPv4 rules until [`run`] knows better.
+pub async fn initial_user_rules() -> DockerUser {
+    match iptables::find_user_rules(DockerUser::default()).await {
+        Ok(found) => found,
+        Err(error) => {
+            tracing::warn!(error = %chain(&error), "cannot list DOCKER-USER; assuming that it has rules");
+            DockerUser {
+                has_ipv4_rules: true,
+                has_ipv6_rules: false,
+            }
+        }
+    }
+}
+
+/// Checks and repairs the firewall until this future is dropped. `ingress_address` is the destination that
+/// `DOCKER-USER` sees for clients of the routing mesh, or `None` while that is unknown.
+pub async fn run(
+    status: watch::Sender<FirewallStatus>,
+    mut ingress_address: watch::Receiver<Option<Ipv4Addr>>,
+) {
     let mut tick = interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut events = NftEvents::open().inspect_err(log_events_error).ok();
     loop {
         tokio::select! {
             _ = tick.tick() => {}
+            Ok(()) = ingress_address.changed() => {}
             result = wait_for_rule_loss(events.as_ref()) => match result {
                 Ok(()) => tick.reset_after(RECHECK_DELAY),
                 Err(error) => {
@@ -49,7 +75,8 @@ pub async fn run(status: watch::Sender<FirewallStatus>) {
                 }
             },
         }
-        check(&status).await;
+        let address = *ingress_address.borrow_and_update();
+        check(&status, address).await;
     }
 }
 
@@ -67,8 +94,9 @@ fn log_events_error(error: &io::Error) {
     );
 }
 
-async fn check(status: &watch::Sender<FirewallStatus>) {
-    let table = nftables::exists().await;
+async fn check(status: &watch::Sender<FirewallStatus>, ingress_address: Option<Ipv4Addr>) {
+    let known = status.borrow().docker_user.unwrap_or_default();
+    let table = has_tables(known).await;
     // If Skep's nftables table is missing, notify the network reconciler now, because the checks below may be
     // slow. Notify it again at every check until the table is back, because its attempt to restore the table
     // may have failed.
@@ -77,8 +105,11 @@ async fn check(status: &watch::Sender<FirewallStatus>) {
         status.is_table_missing = is_gone;
         is_gone
     });
+    // This check comes first, because ports may be open until it ends.
+    let user_rules = follow_user_rules(status, known, ingress_address).await;
     let (rules, zone) = tokio::join!(ensure_rules(), firewalld::ensure());
     let errors = [
+        user_rules.err().map(|error| error.to_string()),
         table.err().map(|error| error.to_string()),
         rules.err().map(|error| error.to_string()),
         zone.err().map(|error| error.to_string()),
@@ -89,6 +120,28 @@ async fn check(status: &watch::Sender<FirewallStatus>) {
         status.problems = problems;
         is_new
     });
+}
+
+/// Whether the tables exist that the reconciler's firewall step installs.
+async fn has_tables(rules: DockerUser) -> Result<bool, ToolError> {
+    Ok(nftables::exists().await? && (!rules.has_ipv4_rules || nftables::has_user_table().await?))
+}
+
+async fn follow_user_rules(
+    status: &watch::Sender<FirewallStatus>,
+    known: DockerUser,
+    ingress_address: Option<Ipv4Addr>,
+) -> Result<(), ToolError> {
+    let found = iptables::find_user_rules(known).await?;
+    if found.has_ipv4_rules && !known.has_ipv4_rules {
+        tracing::info!("DOCKER-USER has rules, so new connections to the routing mesh pass the firewall");
+    }
+    // Report the rules first, so that they apply even if the accept rule cannot be added.
+    status.send_if_modified(|status| status.docker_user.replace(found) != Some(found));
+    if found.has_ipv4_rules && ingress_address.is_some() {
+        iptables::ensure_mesh_rule(ingress_address).await?;
+    }
+    Ok(())
 }
 
 async fn ensure_rules() -> Result<(), NetworkError> {

@@ -42,6 +42,8 @@ pub enum Input {
     /// The liveness and the ended tasks of all nodes.
     Health,
     TunnelAddresses,
+    /// Whether the host has rules in `DOCKER-USER`.
+    DockerUser,
 
     // Values that steps write.
     /// The host's interfaces and routes. Every reading counts as a change: an equal reading may mean that a
@@ -170,7 +172,7 @@ pub const STEPS: &[StepSpec] = &[
         .writes(&[IpsecPolicies]),
     step(Step::Tables, "the data plane's tables")
         .reads(&[
-            Assignments, Health, Endpoints, TunnelAddresses, Mtu,
+            Assignments, Health, Endpoints, TunnelAddresses, DockerUser, Mtu,
             Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts, IpsecPolicies,
         ])
         .writes(&[Tables]),
@@ -201,7 +203,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Firewall, "the firewall")
         .reads(&[
             Assignments, Tables, Endpoints, Uplinks, OccupiedPorts, OpenBridges,
-            FirewallLoss, NftEvent, Timer,
+            DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];
 

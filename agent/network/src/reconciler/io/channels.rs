@@ -2,7 +2,7 @@
 //! values that they give to other tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use skep_failover::ProbeSpec;
@@ -70,6 +70,8 @@ pub struct Sinks {
     pub other_addresses: watch::Sender<Option<Vec<Address>>>,
     /// The names of the host's bridges.
     pub bridges: watch::Sender<BTreeSet<String>>,
+    /// The destination that `DOCKER-USER` sees for clients of the routing mesh.
+    pub ingress_address: watch::Sender<Option<Ipv4Addr>>,
 }
 
 impl Sinks {
@@ -83,6 +85,7 @@ impl Sinks {
             mtu: watch::Sender::new(mtu),
             other_addresses: watch::Sender::default(),
             bridges: watch::Sender::default(),
+            ingress_address: watch::Sender::default(),
         }
     }
 }

@@ -172,6 +172,11 @@ impl Steps for NetworkReconciler {
         values.ended_tasks.set(desired.ended_tasks, changed);
         let tunnel_addresses = sources.tunnel.borrow_and_update().addresses.clone();
         values.tunnel_addresses.set(tunnel_addresses, changed);
+        // `wait` marks the status as seen, because it must not miss the loss of the table.
+        let docker_user = sources.firewall.borrow().docker_user;
+        if let Some(docker_user) = docker_user {
+            values.docker_user.set(docker_user, changed);
+        }
         if *sources.locals.borrow_and_update() != *values.driver_endpoints.peek() {
             changed.insert(Input::DriverEvent);
         }

@@ -17,7 +17,7 @@ use crate::datapath::core::tables;
 use crate::dns::core::container_table;
 use crate::dns::io::host_settings;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
-use crate::firewall::core::stale_flows;
+use crate::firewall::core::{docker_user, stale_flows};
 use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
@@ -221,6 +221,10 @@ impl NetworkReconciler {
         let aliases = entry.as_ref().map(|entry| entry.aliases.clone());
         self.driver.set_aliases(aliases.unwrap_or_default());
         let subnet = entry.as_ref().map(|entry| entry.address);
+        publish(
+            &self.sinks.ingress_address,
+            Some(docker_user::ingress_address(subnet)),
+        );
         run.write(&mut self.values.gwbridge, entry);
         if let Some(subnet) = subnet {
             aliases::route(self.driver.links(), bridges.gwbridge_name(), subnet, host).await?;
@@ -287,6 +291,9 @@ impl NetworkReconciler {
             run.problems
                 .extend(forwarding::adapt(&mut built.tables.published, host));
         }
+        let user_rules = *values.docker_user.read(run);
+        run.problems
+            .extend(docker_user::restrict_ports(&mut built.tables, user_rules));
         let policies = values.ipsec_policies.read(run);
         let is_off =
             !self.config.fast_path || cover_a_peer(policies, self.config.data_path_address, &built.tables);
@@ -398,7 +405,9 @@ impl NetworkReconciler {
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
             extra_chains: allow_lists::chain(tables) + &source_port_remap::chains(tables),
         };
-        in_force(self.features.firewall.sync(ruleset::script(&inputs)).await)?;
+        let user_rules = *values.docker_user.read(run);
+        let script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
+        in_force(self.features.firewall.sync(script).await)?;
         let translations = stale_flows::translations(&inputs);
         self.features
             .conntrack

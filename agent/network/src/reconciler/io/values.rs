@@ -12,6 +12,7 @@ use crate::access::core::deny_list::DenyRules;
 use crate::bridges::core::gwbridge::Bridges;
 use crate::core::endpoint::Endpoints;
 use crate::core::ports::Port;
+use crate::firewall::core::docker_user::DockerUser;
 use crate::floating_ip::core::placement::Placements;
 use crate::ipsec::core::policies::Selector;
 use crate::links::core::interfaces::Snapshot;
@@ -28,6 +29,7 @@ pub struct Values {
     pub ended_tasks: Value<Arc<BTreeSet<u64>>>,
     pub health: Value<NodeHealth>,
     pub tunnel_addresses: Value<Arc<BTreeMap<u32, Vec<Ipv4Addr>>>>,
+    pub docker_user: Value<DockerUser>,
     pub snapshot: Value<Snapshot>,
     pub driver_endpoints: Value<Arc<Endpoints>>,
     pub bridge_owners: Value<Bridges>,
@@ -47,14 +49,15 @@ pub struct Values {
 }
 
 impl Values {
-    /// The arguments are the values whose steps may fail or be held back before they write them. An empty
-    /// value in their place would make later steps remove the state that an earlier agent left.
-    pub fn new(snapshot: Snapshot, node_links: NodeLinks, mtu: u32) -> Self {
+    /// The arguments are the values that may not be written yet when a step reads them. An empty value in
+    /// their place would make later steps remove the state that an earlier agent left.
+    pub fn new(snapshot: Snapshot, node_links: NodeLinks, mtu: u32, docker_user: DockerUser) -> Self {
         Self {
             assignments: empty(Input::Assignments),
             ended_tasks: empty(Input::EndedTasks),
             health: empty(Input::Health),
             tunnel_addresses: empty(Input::TunnelAddresses),
+            docker_user: Value::new(Input::DockerUser, docker_user),
             snapshot: Value::new(Input::Snapshot, snapshot),
             driver_endpoints: empty(Input::DriverEndpoints),
             bridge_owners: empty(Input::BridgeOwners),

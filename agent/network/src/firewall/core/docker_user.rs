@@ -1,0 +1,196 @@
+//! Applies the administrator's rules in `DOCKER-USER` to clients of the routing mesh. On hosts without such
+//! rules, the packets bypass the firewall.
+//!
+//! 1. The uplink's eBPF program passes each SYN and each UDP datagram to the stack, with [`UNFILTERED_MARK`].
+//! 2. [`script`] translates the packet's destination to [`ingress_address`]. The packet then passes FORWARD,
+//!    and looks as it does in Swarm.
+//! 3. [`accept_rule`] accepts it if `DOCKER-USER` has not refused it.
+//! 4. [`script`] restores the destination, sends a copy to the data plane, and drops the packet.
+//!
+//! The kernel stores a conntrack entry only after FORWARD, so netfilter keeps no state. A connection can
+//! therefore still move to another node. In return, the rules see every packet as a new connection.
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use skep_ebpf_loader::{
+    ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, Tables, UNFILTERED_MARK, published,
+};
+
+use crate::bridges::core::gwbridge::first_alias;
+use crate::core::constants::{ADMITTED_ADDRESS, MESH_ADDRESS};
+use crate::core::nft_syntax::delete_table;
+use crate::core::ports::{group_by_cause, protocol_name};
+use crate::core::problems::Problem;
+use crate::firewall::core::iptables_rules;
+use crate::firewall::core::ruleset::placeholder_range;
+use crate::links::core::interfaces::HOST_NAME;
+
+/// The family and name of the nftables table. The family `inet` has no statement `dup`.
+pub const TABLE: &str = "ip skep_user";
+/// The conntrack zone of the packets that are being filtered ("su"). It is always empty, so an old entry with
+/// the same addresses and ports cannot prevent the translation. It also identifies the packets, because the
+/// administrator's rules may change or test their marks.
+const ZONE: u16 = 0x7375;
+/// The subnet that Docker usually gives `docker_gwbridge`.
+const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
+/// The comment that marks [`accept_rule`].
+const COMMENT: &str = "skep-mesh";
+
+/// The address families in which the host's `DOCKER-USER` has rules. See [`has_rules`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DockerUser {
+    pub has_ipv4_rules: bool,
+    pub has_ipv6_rules: bool,
+}
+
+/// Whether the output of `iptables -S DOCKER-USER` has a rule that may refuse a packet.
+pub fn has_rules(listed: &str) -> bool {
+    let mut rules = listed
+        .lines()
+        .filter_map(|line| line.strip_prefix("-A DOCKER-USER "));
+    rules.any(|rule| !rule.ends_with("-j RETURN") && !rule.ends_with("-j ACCEPT"))
+}
+
+/// Subjects the routing mesh's ports in `tables` to the host's rules. IPv6 clients cannot be filtered. So if
+/// there are IPv6 rules, the ports without an allow list are closed to them. Returns a warning for those.
+pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
+    let is_in_mesh = |entry: &PublishedEntry| entry.flags & published::HOST == 0;
+    if rules.has_ipv4_rules {
+        for entry in tables.published.iter_mut().filter(|entry| is_in_mesh(entry)) {
+            entry.flags |= published::DOCKER_USER;
+        }
+    }
+    if !rules.has_ipv6_rules {
+        return Vec::new();
+    }
+    // The entries stay, because this node's tasks still serve the clients of other nodes.
+    let mut closed = Vec::new();
+    for entry in &mut tables.published_v6 {
+        if is_in_mesh(entry) && entry.allowed.is_empty() {
+            entry.flags |= published::DOCKER_USER;
+            closed.push((entry.published_port, protocol_name(entry.protocol)));
+        }
+    }
+    let warnings = group_by_cause(closed).map(|(ports, protocol)| {
+        Problem::warning(
+            "docker-user",
+            format!("port {ports}/{protocol} refuses IPv6 clients, because the routing mesh cannot apply this host's IPv6 rules in DOCKER-USER"),
+            "say who may connect: docker service update --label-add skep.ingress.allow=NETWORKS SERVICE",
+        )
+    });
+    warnings.collect()
+}
+
+/// Returns the destination that the rules see, given the host's address on `docker_gwbridge`. It is the
+/// subnet's second address, which Swarm's `ingress_sbox` has. A container may have that address too, because
+/// the packets never leave through the bridge.
+pub fn ingress_address(gwbridge: Option<Ipv4Net>) -> Ipv4Addr {
+    let bridge = gwbridge.unwrap_or(USUAL_GWBRIDGE);
+    let second = Ipv4Addr::from_bits(bridge.network().to_bits().saturating_add(2));
+    // The host's own address and the aliases are not routed to the bridge.
+    match second != bridge.addr() && second < first_alias(bridge) {
+        true => second,
+        false => bridge.network(),
+    }
+}
+
+/// Returns the script for `nft -f` that replaces the table, or removes it if the host has no IPv4 rules.
+///
+/// Containers and some other clients reach the mesh through the firewall, at link-local addresses. The table
+/// replaces these addresses with [`ingress_address`] while a packet passes FORWARD.
+pub fn script(tables: &Tables, rules: DockerUser) -> String {
+    let removal = delete_table(TABLE);
+    if !rules.has_ipv4_rules {
+        return removal;
+    }
+    let address = ingress_address(tables.gwbridge.as_ref().map(|bridge| bridge.address));
+    let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
+    let without_df = ADMITTED_MARK | ADMITTED_WITHOUT_DF;
+    // The rules test the zone of the reply direction, because a migration's zones have only the other one.
+    format!(
+        "{removal}table {TABLE} {{
+\tchain skep_zone {{
+\t\ttype filter hook prerouting priority raw - 10; policy accept;
+\t\tmeta mark {UNFILTERED_MARK:#x} ct zone set {ZONE} meta mark set 0
+\t}}
+\tchain skep_dnat {{
+\t\t# Runs after the rules of a migration, which mark the connections that another host has checked.
+\t\ttype nat hook prerouting priority dstnat - 5; policy accept;
+\t\tct reply zone {ZONE} dnat to {address}
+\t}}
+\tchain skep_before_filter {{
+\t\ttype filter hook forward priority filter - 10; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {link_local} ct status dnat ip daddr set {address}
+\t\tiifname \"{HOST_NAME}\" ip saddr {link_local} ct status dnat ip saddr set {address}
+\t}}
+\tchain skep_admit {{
+\t\tmeta mark set {ADMITTED_MARK:#x}
+\t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x}
+\t\tip daddr set ct original ip daddr dup to {ADMITTED_ADDRESS}
+\t\tdrop
+\t}}
+\tchain skep_after_filter {{
+\t\ttype filter hook forward priority filter + 100; policy accept;
+\t\tct reply zone {ZONE} goto skep_admit
+\t\toifname \"{HOST_NAME}\" ip daddr {address} ip daddr set ct reply ip saddr
+\t\tiifname \"{HOST_NAME}\" ip saddr {address} ip saddr set ct reply ip saddr
+\t}}
+\tchain skep_copy {{
+\t\ttype filter hook output priority raw; policy accept;
+\t\t# Without its route, the copy would leave the host.
+\t\tmeta mark {{ {ADMITTED_MARK:#x}, {without_df:#x} }} oifname != \"{HOST_NAME}\" counter drop
+\t}}
+}}
+"
+    )
+}
+
+/// The `iptables` arguments of the rule that accepts the packets to [`ingress_address`]. Like Swarm's jump to
+/// `DOCKER-INGRESS`, it directly follows the jump to `DOCKER-USER`. Since version 28, Docker's later rules
+/// drop all packets to `docker_gwbridge` that are not for a port of Docker's.
+pub fn accept_rule(address: Ipv4Addr) -> Vec<String> {
+    let matches = format!("-d {address}/32 ! -o {HOST_NAME} -m conntrack --ctstate DNAT");
+    iptables_rules::accept_rule(&matches, COMMENT)
+}
+
+/// A change that leaves at most one [`accept_rule`] in FORWARD.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct AcceptChange {
+    /// The arguments of the rules to delete first.
+    pub stale: Vec<Vec<String>>,
+    /// The rule number at which to insert the rule. It counts from 1.
+    pub insert_at: Option<usize>,
+}
+
+/// Plans [`accept_rule`], given the output of `iptables -S FORWARD`. Without an `address`, removes the rule.
+pub fn plan_accept(forward: &str, address: Option<Ipv4Addr>) -> AcceptChange {
+    // Some versions of iptables print the comment in quotes.
+    let forward = forward.replace('"', "");
+    let rules = Vec::from_iter(
+        forward
+            .lines()
+            .filter_map(|line| line.strip_prefix("-A FORWARD ")),
+    );
+    let comment = format!("--comment {COMMENT} ");
+    let (own, others): (Vec<&str>, Vec<&str>) =
+        rules.iter().copied().partition(|rule| rule.contains(&comment));
+    let jump = others.iter().rposition(|rule| rule.ends_with("-j DOCKER-USER"));
+    let desired = jump.map(|at| at + 1).zip(address);
+    if let Some((at, address)) = desired
+        && own.len() == 1
+        && rules[at] == accept_rule(address).join(" ")
+    {
+        return AcceptChange::default();
+    }
+    let stale = own
+        .iter()
+        .map(|rule| Vec::from_iter(rule.split(' ').map(str::to_string)));
+    AcceptChange {
+        stale: stale.collect(),
+        insert_at: desired.map(|(at, _)| at + 1),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,134 @@
+//! Tests which rules count, which ports they restrict, and where the accept rule goes.
+
+use std::sync::Arc;
+
+use skep_ebpf_loader::{Protocol, backend_rows};
+
+use super::*;
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 18, 0, 2);
+
+fn entry(published_port: u16, flags: u32, allowed: &[&str]) -> PublishedEntry {
+    PublishedEntry {
+        protocol: Protocol::Tcp,
+        published_port,
+        target_port: 80,
+        seed: 0,
+        rows_log2: 0,
+        algorithm: backend_rows::ALGORITHM,
+        ingress_vni: 0,
+        flags,
+        floating_ip: None,
+        allowed: allowed.iter().map(|text| text.parse().unwrap()).collect(),
+        tasks: Arc::new([]),
+    }
+}
+
+fn restricted(has_ipv4_rules: bool, has_ipv6_rules: bool) -> (Tables, Vec<Problem>) {
+    let entries = vec![
+        entry(80, 0, &[]),
+        entry(81, 0, &["fd00::/8"]),
+        entry(82, published::HOST, &[]),
+    ];
+    let mut tables = Tables {
+        published: entries.clone(),
+        published_v6: entries,
+        ..Tables::default()
+    };
+    let rules = DockerUser {
+        has_ipv4_rules,
+        has_ipv6_rules,
+    };
+    let problems = restrict_ports(&mut tables, rules);
+    (tables, problems)
+}
+
+fn flags(entries: &[PublishedEntry]) -> Vec<u32> {
+    entries.iter().map(|entry| entry.flags).collect()
+}
+
+#[test]
+fn only_rules_that_may_refuse_count() {
+    let migration = iptables_rules::forwarded_rule().join(" ");
+    let listed = format!("-N DOCKER-USER\n-A DOCKER-USER {migration}\n-A DOCKER-USER -j RETURN\n");
+    assert!(!has_rules(&listed));
+    assert!(has_rules(&format!(
+        "{listed}-A DOCKER-USER -j ufw-user-forward\n"
+    )));
+}
+
+#[test]
+fn ipv4_rules_apply_to_the_ports_of_the_mesh() {
+    let (tables, problems) = restricted(true, false);
+    assert_eq!(
+        flags(&tables.published),
+        [published::DOCKER_USER, published::DOCKER_USER, published::HOST]
+    );
+    assert_eq!(flags(&tables.published_v6), [0, 0, published::HOST]);
+    assert!(problems.is_empty(), "{problems:?}");
+}
+
+#[test]
+fn table_exists_while_there_are_ipv4_rules() {
+    let text = |has_ipv4_rules| {
+        let rules = DockerUser {
+            has_ipv4_rules,
+            has_ipv6_rules: true,
+        };
+        script(&Tables::default(), rules)
+    };
+    assert!(text(true).contains("dnat to 172.18.0.2"));
+    assert_eq!(text(false), delete_table(TABLE));
+}
+
+#[test]
+fn ipv6_rules_close_the_ports_without_an_allow_list() {
+    let (tables, problems) = restricted(false, true);
+    assert_eq!(
+        flags(&tables.published_v6),
+        [published::DOCKER_USER, 0, published::HOST]
+    );
+    assert_eq!(flags(&tables.published), [0, 0, published::HOST]);
+    assert_eq!(problems.len(), 1);
+    assert!(
+        problems[0].text.starts_with("port 80/tcp refuses"),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn ingress_address_is_routed_to_the_bridge() {
+    for (bridge, expected) in [
+        ("172.19.0.1/16", "172.19.0.2"),
+        ("172.19.0.2/16", "172.19.0.0"),
+        ("172.19.0.1/28", "172.19.0.0"),
+    ] {
+        let address = ingress_address(Some(bridge.parse().unwrap()));
+        assert_eq!(address.to_string(), expected, "{bridge}");
+    }
+}
+
+#[test]
+fn accept_rule_directly_follows_the_administrators_rules() {
+    // The rule as iptables prints it.
+    let own =
+        "-d 172.18.0.2/32 ! -o skep0 -m conntrack --ctstate DNAT -m comment --comment skep-mesh -j ACCEPT";
+    let quoted = own.replace("skep-mesh", "\"skep-mesh\"");
+    let outdated = own.replace("172.18.", "172.19.");
+    let (user, docker) = ("-j DOCKER-USER", "-j DOCKER-FORWARD");
+    let plan = |rules: &[&str], address: Option<Ipv4Addr>| {
+        let forward = format!("-P FORWARD DROP\n-A FORWARD {}", rules.join("\n-A FORWARD "));
+        let change = plan_accept(&forward, address);
+        (change.stale.len(), change.insert_at)
+    };
+    let address = Some(ADDRESS);
+    assert_eq!(plan(&[user, docker], address), (0, Some(2)));
+    assert_eq!(plan(&[user, own, docker], address), (0, None));
+    assert_eq!(plan(&[user, quoted.as_str(), docker], address), (0, None));
+    assert_eq!(plan(&[user, docker, own], address), (1, Some(2)));
+    assert_eq!(plan(&[own, "-j ts-forward", user], address), (1, Some(3)));
+    assert_eq!(plan(&[user, own, own], address), (2, Some(2)));
+    assert_eq!(plan(&[user, outdated.as_str()], address), (1, Some(2)));
+    assert_eq!(plan(&[own, docker], address), (1, None));
+    assert_eq!(plan(&[user, own], None), (1, None));
+}
