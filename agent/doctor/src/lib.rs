@@ -142,7 +142,6 @@ async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyho
         peers: member.map(|member| member.peers.clone()).unwrap_or_default(),
         docker_runs,
         is_member: member.is_some(),
-        has_allow_lists: member.is_some_and(|member| member.is_limited),
     })
 }
 

@@ -1,5 +1,5 @@
 //! Finds problems in a host's firewall, for example that ports between nodes are closed, or that containers
-//! lack outbound access or DNS. Also warns if `DOCKER-USER` rules no longer block published ports, or if the
+//! lack outbound access or DNS. Also warns about `DOCKER-USER` rules that match less than in Swarm, or if the
 //! host uses both variants of iptables.
 
 use std::net::Ipv4Addr;
@@ -38,8 +38,6 @@ pub struct Facts {
     pub docker_runs: bool,
     /// Whether the agent manages a swarm's network on this host.
     pub is_member: bool,
-    /// Whether all published ports of the swarm have allow lists.
-    pub has_allow_lists: bool,
 }
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
@@ -195,32 +193,26 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's routing mesh
-/// bypass this chain.
+/// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain sees only
+/// the first packet of a TCP connection. All other packets of tasks pass Skep's own interfaces.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
-    let blocks = |saved: &str, rule: &str| {
-        let mut words = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
-        match words.nth(1) {
-            Some("DROP" | "REJECT") => true,
-            Some(chain) => iptables::chain_rules(saved, chain)
-                .iter()
-                .any(|rule| rule.contains("-j DROP") || rule.contains("-j REJECT")),
-            None => false,
-        }
+    const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["-m connlimit ", "-m connbytes ", "-m string "];
+    let saved = facts.saved.iter();
+    let rules = Vec::from_iter(saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER)));
+    let is_adapted = rules.iter().any(|rule| rule.contains(" skep+ "));
+    let matches_less = |rule: &&str| {
+        let names_bridge = rule.contains(" docker_gwbridge ") && !is_adapted;
+        names_bridge || NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))
     };
-    let all = facts.saved.iter().flat_map(|saved| {
-        let rules = iptables::chain_rules(saved, DOCKER_USER);
-        rules.into_iter().filter(move |rule| blocks(saved, rule))
-    });
-    let rules: Vec<&str> = all.collect();
-    if rules.is_empty() || facts.has_allow_lists {
+    let found = Vec::from_iter(rules.iter().copied().filter(matches_less));
+    if found.is_empty() {
         return None;
     }
     let text = format!(
-        "rules in {DOCKER_USER} close published ports in Docker and Swarm, but not in Skep's routing mesh, so a database may be open now: {}",
-        rules.join("; ")
+        "these rules in {DOCKER_USER} match fewer packets than in Swarm: {}",
+        found.join("; ")
     );
-    let remedy = "restrict access to a service: docker service update --label-add skep.ingress.allow=10.0.0.0/8 SERVICE";
+    let remedy = "where a rule names docker_gwbridge, add one that names skep+. Rules that count or read connections apply only to ports with mode=host";
     Some(Finding::warning("docker-user", text, remedy))
 }
 
@@ -250,7 +242,6 @@ mod tests {
             peers: vec![Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)],
             docker_runs: true,
             is_member: true,
-            has_allow_lists: false,
         }
     }
 
@@ -390,23 +381,17 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_close_published_ports_are_named() {
-        let rule = "-i eth0 -p tcp -m tcp --dport 5432 -j DROP";
-        let saved = DOCKER.replace("COMMIT", &format!("-A DOCKER-USER {rule}\nCOMMIT"));
-        let found = only(&facts(&saved, json!({})));
-        assert!(
-            found.id == "docker-user" && found.text.ends_with(rule),
-            "{found:?}"
-        );
-        let by_chain = "-A DOCKER-USER -j mine\n-A mine -s 10.0.0.0/8 -j RETURN\n-A mine -j REJECT\nCOMMIT";
-        assert_eq!(
-            only(&facts(&DOCKER.replace("COMMIT", by_chain), json!({}))).id,
-            "docker-user"
-        );
-        let limited = Facts {
-            has_allow_lists: true,
-            ..facts(&saved, json!({}))
+    fn only_rules_that_match_less_than_in_swarm_are_named() {
+        let named = |rules: &[&str]| {
+            let lines = Vec::from_iter(rules.iter().map(|rule| format!("-A DOCKER-USER {rule}")));
+            check_docker_user(&facts(&lines.join("\n"), json!({}))).map(|found| found.text)
         };
-        assert!(check(&limited).is_empty());
+        assert_eq!(named(&["-i eth0 -p tcp -m tcp --dport 5432 -j DROP"]), None);
+        let limit = "-p tcp -m connlimit --connlimit-above 2 -j REJECT";
+        let bridge = "-i docker_gwbridge -j DROP";
+        for rule in [limit, bridge] {
+            assert!(named(&[rule]).is_some_and(|text| text.ends_with(rule)), "{rule}");
+        }
+        assert_eq!(named(&[bridge, "-i skep+ -j DROP"]), None);
     }
 }
