@@ -99,6 +99,8 @@ macro_rules! with_maps {
                 /// The hashes of TCP connections that the firewall forwards to other hosts. See
                 /// `migration_passthrough.rs`.
                 FORWARDED_FLOWS: LruHashMap<u32, u32>, Fixed(8_192), Unpinned;
+                /// The value is 1 once a client has reached a published port through IPsec. See `ipsec.rs`.
+                IPSEC_SEEN: Array<u32>, Fixed(1), Inherited;
                 /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these
                 /// maps are empty and unused. `UDP_OVER_QUOTA` is left out, so the programs find its flows
                 /// only after user space has copied them.

@@ -23,6 +23,7 @@ mod global_functions;
 mod gwbridge;
 mod headers;
 mod host;
+mod ipsec;
 mod link_layer;
 mod liveness_echo;
 mod maps;

@@ -20,8 +20,8 @@ use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
-    allow_list, arp, deny_list, docker_user, flows, liveness_echo, mesh, migration_passthrough, neighbour,
-    reject,
+    allow_list, arp, deny_list, docker_user, flows, ipsec, liveness_echo, mesh, migration_passthrough,
+    neighbour, reject,
 };
 
 /// The offset of the UDP payload in an IP packet without options.
@@ -102,6 +102,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if !is_published
         || scratch.port.published.flags & published::HOST != 0
         || (floating_ip == 0 && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
+        || ipsec::is_decrypted(skb, &scratch.packet.headers) != 0
     {
         if form == FORM_FIRST_FRAGMENT {
             flows::remove_fragment_entry(&mut scratch.packet);
