@@ -242,7 +242,6 @@ fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
     let peers = desired.assignments.peers.values();
     let others = peers.filter(|peer| peer.node_id != channels.node_id && peer.ready);
     let is_encrypted = tunnel::is_needed(&desired.assignments);
-    let published = &desired.assignments.published;
     let ipv4 = |address| match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
@@ -260,6 +259,5 @@ fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
         } else {
             Vec::new()
         },
-        is_limited: !published.is_empty() && published.values().all(|service| !service.allowed.is_empty()),
     })
 }

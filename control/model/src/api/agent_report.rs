@@ -23,6 +23,4 @@ pub struct MemberInfo {
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.
     pub tunnel_ports: Vec<u16>,
-    /// Whether the swarm publishes ports, and all of them have an allow list (`skep.ingress.allow`).
-    pub is_limited: bool,
 }
