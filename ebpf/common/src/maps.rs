@@ -36,6 +36,11 @@ macro_rules! with_maps {
                 BACKENDS: HashMap<BackendKey, BackendValue>, 262_144, backends;
                 ENDPOINTS: HashMap<EndpointKey, EndpointValue>, 262_144, endpoints;
                 SOURCES: HashMap<SourceKey, SourceValue>, 16_384, sources;
+                /// The published UDP port for each target port of the services with a local task, in network
+                /// order.
+                SOURCE_PORTS: HashMap<SourcePortKey, u16>, MAX_PUBLISHED, source_ports;
+                /// The service of each local endpoint whose task may use [`SOURCE_PORTS`].
+                UDP_SENDERS: HashMap<EndpointKey, u64>, 16_384, udp_senders;
                 HOST_ALIASES: HashMap<u32, HostAliasValue>, 16_384, host_aliases;
                 ROUTERS: HashMap<EndpointKey, RouterValue>, 16_384, routers;
                 INTERFACES: HashMap<u32, InterfaceValue>, 16_384, interfaces;
@@ -96,6 +101,10 @@ macro_rules! with_maps {
                 UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
                 HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
                 FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Fixed(8_192), Pinned;
+                /// The peers to which a local task has sent first from a published UDP port.
+                PORT_CLAIMS: LruHashMap<ClaimKey, ClaimValue>, Fixed(16_384), Inherited;
+                /// The recent outside clients of this node's published UDP ports, by their flow's hash.
+                UDP_CLIENTS: Array<ClientSlot>, Fixed(CLIENT_SLOTS), Inherited;
                 /// The hashes of TCP connections that the firewall forwards to other hosts. See
                 /// `migration_passthrough.rs`.
                 FORWARDED_FLOWS: LruHashMap<u32, u32>, Fixed(8_192), Unpinned;

@@ -23,7 +23,8 @@ pub const POLICY_PROTECTED: u32 = 8;
 
 /// The packet mark (`skb->mark`) for a packet that egress rules allow only if it is a reply from a host-mode
 /// port. The node's firewall drops the packet unless conntrack confirms that it is a reply. The data plane
-/// cannot check this itself, because it never sees the requests to host-mode ports.
+/// cannot check this itself, because it never sees the requests to host-mode ports. `source_ports.rs` also
+/// uses the mark, for the replies to a task's own datagrams.
 pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
 /// The packet mark (`skb->mark`) for a packet from a [`Workload::CONFINED`] container to a node or a floating
 /// IP. If the destination port is published, the node's firewall translates the source to an address that no

@@ -70,6 +70,7 @@ pub struct Tables {
     pub published: Vec<PublishedEntry>,
     /// The ports for IPv6 clients, with the tasks' IPv6 addresses.
     pub published_v6: Vec<PublishedEntry>,
+    pub source_ports: Vec<SourcePortEntry>,
     pub floating_ips: Vec<FloatingIpEntry>,
     /// Whether the routing mesh uses the encrypted tunnel.
     pub mesh_encrypted: bool,
@@ -266,6 +267,26 @@ pub struct PublishedEntry {
     pub allowed: Arc<[IpNet]>,
     /// The tasks behind the port. If the list is empty, clients are refused at once.
     pub tasks: Arc<[PublishedTask]>,
+}
+
+/// The published UDP ports from which the local tasks of one service send their own datagrams.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourcePortEntry {
+    /// A number that identifies the service.
+    pub service: u64,
+    /// The tasks' containers ([`LocalEndpoint::container`]), including those that do not serve yet.
+    pub containers: BTreeSet<u32>,
+    /// Maps each target port to its published port.
+    pub ports: BTreeMap<u16, u16>,
+}
+
+impl SourcePortEntry {
+    /// Whether the endpoint belongs to one of the tasks.
+    pub fn has_endpoint(&self, endpoint: &EndpointEntry) -> bool {
+        endpoint
+            .local
+            .is_some_and(|local| self.containers.contains(&local.container))
+    }
 }
 
 /// A task behind a published port.

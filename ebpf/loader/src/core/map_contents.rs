@@ -11,7 +11,8 @@ use skep_ebpf_common::{
     ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6,
     NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue,
     OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, Receivers,
-    RouterValue, RuleKey, SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
+    RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload,
+    with_maps,
 };
 
 use crate::core::multicast;
@@ -76,11 +77,33 @@ pub fn contents(
         .collect();
     add_endpoints(&mut contents, tables, actual);
     add_services(&mut contents, tables);
+    add_source_ports(&mut contents, tables);
     contents.host_aliases = host_aliases(tables, &contents.networks);
     contents.routers = tables.routers.iter().map(router).collect();
     contents.multicast_receivers = multicast::receivers(&contents.interfaces, &contents.networks);
     contents.broadcast_addresses = multicast::broadcast_addresses(&tables.networks);
     contents
+}
+
+fn add_source_ports(contents: &mut Contents, tables: &Tables) {
+    for entry in &tables.source_ports {
+        for (target_port, published_port) in &entry.ports {
+            let key = SourcePortKey {
+                service: entry.service,
+                target_port_be: target_port.to_be(),
+                pad: [0; 3],
+            };
+            contents.source_ports.insert(key, published_port.to_be());
+        }
+        for endpoint in tables
+            .endpoints
+            .iter()
+            .filter(|endpoint| entry.has_endpoint(endpoint))
+        {
+            let key = endpoint_key(endpoint.vni, endpoint.address);
+            contents.udp_senders.insert(key, entry.service);
+        }
+    }
 }
 
 fn host_aliases(tables: &Tables, networks: &BTreeMap<u32, NetworkValue>) -> BTreeMap<u32, HostAliasValue> {

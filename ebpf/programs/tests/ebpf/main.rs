@@ -38,6 +38,7 @@ mod restarts;
 mod scaling;
 mod shared_source_port;
 mod single_packets;
+mod source_ports;
 mod stack_depth;
 mod syn_flood;
 mod traffic_generator;

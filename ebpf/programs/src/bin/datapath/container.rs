@@ -24,7 +24,8 @@ use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{
-    arp, flows, gwbridge, mesh, multicast, policy, port_collisions, router_containers, transmit, vip,
+    arp, flows, gwbridge, mesh, multicast, policy, port_collisions, router_containers, source_ports,
+    transmit, vip,
 };
 
 const DNS_PORT: u16 = 53;
@@ -254,6 +255,9 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     skb.set_for_this_host();
     if ifindex == 0 || destination_be == scratch.network.gateway_be {
         return gwbridge::to_host(skb, scratch);
+    }
+    if scratch.packet.headers.protocol == UDP && !scratch.sender.ingress_be.is_none() {
+        source_ports::from_task(skb, scratch, ifindex);
     }
     Verdict::PASS
 }

@@ -41,6 +41,7 @@ mod router_containers;
 mod scratch;
 mod skb;
 mod socket_hooks;
+mod source_ports;
 mod task_selection;
 #[cfg(feature = "trace")]
 mod trace;

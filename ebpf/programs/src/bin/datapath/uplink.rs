@@ -21,7 +21,7 @@ use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
     allow_list, arp, deny_list, docker_user, flows, ipsec, liveness_echo, mesh, migration_passthrough,
-    neighbour, reject,
+    neighbour, reject, source_ports,
 };
 
 /// The offset of the UDP payload in an IP packet without options.
@@ -85,6 +85,13 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let is_published = known && mesh::find_port(scratch);
     if is_published && scratch.port.published.flags & published::DENY_LIST != 0 {
         let verdict = deny_list::check(&scratch.packet.headers);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
+        }
+    }
+    // An allow list does not apply to the replies to a task's own datagrams.
+    if is_published && floating_ip == 0 && scratch.packet.headers.protocol == UDP {
+        let verdict = source_ports::from_peer(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
