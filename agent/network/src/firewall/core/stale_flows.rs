@@ -4,7 +4,7 @@
 //! UDP sender that keeps its socket would therefore never reach a new task. TCP clients connect again.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use skep_ebpf_loader::{Protocol, Tables};
 
@@ -16,16 +16,17 @@ use crate::firewall::core::ruleset::{FirewallInputs, alias_of};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Translation {
     port: u16,
-    /// Unspecified if the port is published on all addresses.
-    address: Ipv4Addr,
-    target: SocketAddrV4,
+    /// Unspecified if the port is published on all addresses of a family.
+    address: IpAddr,
+    target: SocketAddr,
 }
 
 /// Lists the translations of UDP ports in the firewall's script.
 pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
     let mut found = BTreeSet::new();
-    let mut add = |address, port, target, target_port| {
-        let target = SocketAddrV4::new(target, target_port);
+    let mut add = |address: Ipv4Addr, port, target: Ipv4Addr, target_port| {
+        let address = IpAddr::V4(address);
+        let target = SocketAddr::new(target.into(), target_port);
         found.insert(Translation {
             port,
             address,
@@ -62,7 +63,7 @@ pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
 pub struct Change<'a> {
     current: &'a BTreeSet<Translation>,
     /// The addresses and ports whose translations have changed.
-    changed: BTreeSet<SocketAddrV4>,
+    changed: BTreeSet<SocketAddr>,
     host_addresses: BTreeSet<IpAddr>,
 }
 
@@ -79,7 +80,7 @@ impl<'a> Change<'a> {
         Self {
             current,
             changed: changed
-                .map(|one| SocketAddrV4::new(one.address, one.port))
+                .map(|one| SocketAddr::new(one.address, one.port))
                 .collect(),
             host_addresses: addresses.copied().collect(),
         }
@@ -94,23 +95,27 @@ impl<'a> Change<'a> {
     }
 
     /// Whether packets to `dialed` must no longer go to `target`.
-    fn misleads(&self, dialed: SocketAddrV4, target: SocketAddrV4) -> bool {
+    fn misleads(&self, dialed: SocketAddr, target: SocketAddr) -> bool {
         let port = dialed.port();
-        let is_changed = [*dialed.ip(), Ipv4Addr::UNSPECIFIED]
+        let wildcard = match dialed {
+            SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+            SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        };
+        let is_changed = [dialed.ip(), wildcard]
             .into_iter()
-            .any(|address| self.changed.contains(&SocketAddrV4::new(address, port)));
-        let is_current = [*dialed.ip(), Ipv4Addr::UNSPECIFIED].into_iter().any(|address| {
+            .any(|address| self.changed.contains(&SocketAddr::new(address, port)));
+        let is_current = [dialed.ip(), wildcard].into_iter().any(|address| {
             self.current.contains(&Translation {
                 port,
                 address,
                 target,
             })
         });
-        is_changed && !is_current && (dialed != target || self.is_host(*dialed.ip()))
+        is_changed && !is_current && (dialed != target || self.is_host(dialed.ip()))
     }
 
-    fn is_host(&self, address: Ipv4Addr) -> bool {
-        let is_listed = address != RESOLVER && self.host_addresses.contains(&IpAddr::V4(address));
+    fn is_host(&self, address: IpAddr) -> bool {
+        let is_listed = address != RESOLVER && self.host_addresses.contains(&address);
         is_listed || address.is_loopback() || address == MESH_ADDRESS
     }
 }
@@ -122,10 +127,10 @@ mod tests {
     const PEER: &str = "203.0.113.1:4000";
 
     fn translation(published: &str, target: &str) -> Translation {
-        let published: SocketAddrV4 = published.parse().unwrap();
+        let published: SocketAddr = published.parse().unwrap();
         Translation {
             port: published.port(),
-            address: *published.ip(),
+            address: published.ip(),
             target: target.parse().unwrap(),
         }
     }
@@ -137,6 +142,7 @@ mod tests {
             kept,
             translation("0.0.0.0:514", "10.0.1.10:5140"),
             translation("0.0.0.0:69", "10.0.1.10:69"),
+            translation("[::]:162", "[fd00::10]:162"),
         ]);
         let current = BTreeSet::from([
             kept,
@@ -158,6 +164,8 @@ mod tests {
             ("127.0.0.1:514", "127.0.0.1:514", true),
             ("192.0.2.1:69", "10.0.1.10:69", true),
             ("192.0.2.1:8125", "192.0.2.1:8125", true),
+            ("[2001:db8::1]:162", "[fd00::10]:162", true),
+            ("[2001:db8::1]:514", "[fd00::10]:5140", false),
             ("192.0.2.1:514", "10.0.1.11:5140", false),
             ("198.51.100.1:514", "198.51.100.1:514", false),
             ("192.0.2.2:8125", "172.17.0.2:8125", false),

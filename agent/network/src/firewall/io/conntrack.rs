@@ -8,7 +8,7 @@ use skep_common::blocking::in_place;
 use skep_ebpf_loader::Tables;
 
 use crate::core::problems::Problems;
-use crate::firewall::core::conntrack::{list_request, read_response};
+use crate::firewall::core::conntrack::{list_requests, read_response};
 use crate::firewall::core::stale_flows::{Change, Translation};
 use crate::io::netlink_socket::{self, exchange};
 
@@ -42,13 +42,15 @@ impl Conntrack {
 fn delete_stale(change: &Change<'_>) -> io::Result<()> {
     let socket = netlink_socket::open(libc::NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
-    exchange(&socket, &list_request(), |datagram| {
-        read_response(datagram, |entry| {
-            if change.is_stale(entry.original, entry.reply) {
-                deletions.push(entry.delete_request());
-            }
-        })
-    })?;
+    for request in list_requests() {
+        exchange(&socket, &request, |datagram| {
+            read_response(datagram, |entry| {
+                if change.is_stale(entry.original, entry.reply) {
+                    deletions.push(entry.delete_request());
+                }
+            })
+        })?;
+    }
     for request in deletions {
         match exchange(&socket, &request, |datagram| read_response(datagram, |_| {})) {
             // The entry has expired meanwhile.
