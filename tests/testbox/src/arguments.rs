@@ -7,7 +7,7 @@ pub const USAGE: &str = "usage: skep-testbox <command>
   get URL [--count N] [--interval-ms N] [--timeout-ms N]
                               N requests, one started every interval, until SIGTERM; one JSON line each
   stream URL --seconds N      read lines for N seconds; prints the longest gap
-  udp ADDRESS:PORT [--count N] [--timeout-ms N]
+  udp ADDRESS:PORT [--count N] [--timeout-ms N] [--source-port N]
                               the same as get, one datagram each
   discover ADDRESS:PORT --source ADDRESS
                               one broadcast or multicast datagram; the address of each other host that replies

@@ -209,12 +209,13 @@ pub fn stream(arguments: &Arguments<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// `udp ADDRESS:PORT`: datagrams from sockets of their own.
+/// `udp ADDRESS:PORT [--source-port PORT]`: datagrams from sockets of their own.
 pub fn udp(arguments: &Arguments<'_>) -> Result<(), String> {
     let address = parse_address(arguments.first()?.to_string())?;
+    let source_port: u16 = arguments.number("--source-port", 0);
     schedule(arguments, |timeout| {
-        let own = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(own)?;
+        let own = if address.is_ipv4() { "0.0.0.0" } else { "::" };
+        let socket = UdpSocket::bind((own, source_port))?;
         socket.set_read_timeout(Some(timeout))?;
         socket.connect(address)?;
         socket.send(b"who are you?")?;

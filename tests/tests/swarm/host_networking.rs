@@ -27,6 +27,9 @@ pub const TESTS: &[Test<Fixture>] = &[
     gate("host_ports_serve_allowed_ipv6_clients", |fixture| {
         with_overlay(fixture, ports::serve_allowed_ipv6_clients)
     }),
+    slow("host_translates_a_tasks_udp_to_its_published_port", |fixture| {
+        with_overlay(fixture, ports::are_the_source_of_udp)
+    }),
     slow("host_bridge_keeps_the_default_route", |fixture| {
         with_overlay(fixture, ports::stay_on_the_bridge)
     }),

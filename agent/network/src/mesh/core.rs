@@ -3,3 +3,4 @@
 pub(crate) mod entries;
 pub(crate) mod ipv6;
 pub(crate) mod source_port_remap;
+pub(crate) mod source_ports;

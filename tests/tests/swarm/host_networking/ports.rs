@@ -132,6 +132,26 @@ pub fn serve_allowed_ipv6_clients(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["limited"])
 }
 
+/// A task sends first from the target port of a port in the routing mesh. So does its successor.
+pub fn are_the_source_of_udp(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let client = &fixture.cluster.client;
+    let _server = client.start(&["serve", "--port", "8261"])?;
+    let peer = format!("{}:8261", client.address());
+    let options = format!("{ON_FIRST_NODE} -p 8260:5060/udp");
+    for name in ["caller", "successor"] {
+        let tasks = fixture.create(name, &words(&options), "1/1")?;
+        let send = format!("exec {} skep-testbox udp {peer} --source-port 5060", tasks[0].id);
+        let seen = served(|| node.docker(&words(&send)))?;
+        ensure!(
+            seen.client == node.address().to_string() && seen.client_port == 8260,
+            "{name}: {seen:?}"
+        );
+        fixture.remove(&[name])?;
+    }
+    Ok(())
+}
+
 pub fn stay_on_the_bridge(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(1);
     let expect_gateway = |container: &str, gateway: &str, port: u16| {

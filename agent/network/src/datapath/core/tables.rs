@@ -13,6 +13,7 @@ use crate::encryption::core::tunnel::is_mesh_encrypted;
 use crate::floating_ip::core::placement::{self, Placements};
 use crate::links::core::uplinks::Uplinks;
 use crate::mesh::core::entries::{self as mesh, MeshInputs};
+use crate::mesh::core::source_ports;
 use crate::overlay::core::entries::{self as overlay, OverlayInputs};
 use crate::peers::core::peer_addresses;
 use crate::policy::core::rules;
@@ -49,6 +50,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
         uplinks: inputs.uplinks.entries.clone(),
         other_addresses: inputs.uplinks.other_addresses.clone(),
         gwbridge: inputs.gwbridge.cloned(),
+        source_ports: source_ports::entries(assignments, locals),
         floating_ips: placement::entries(inputs.floating_ip_interfaces),
         mesh_encrypted: is_mesh_encrypted(assignments),
         metrics_port: metrics_port(assignments),

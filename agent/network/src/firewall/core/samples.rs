@@ -7,7 +7,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
-use skep_ebpf_loader::{FloatingIpEntry, GwbridgeEntry, NodeEntry, Protocol, Tables, UplinkEntry};
+use skep_ebpf_loader::{
+    EndpointEntry, FloatingIpEntry, GwbridgeEntry, LocalEndpoint, NodeEntry, Protocol, SourcePortEntry,
+    Tables, UplinkEntry,
+};
 use skep_host::core::address::Interface;
 use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment};
 
@@ -126,7 +129,7 @@ fn host_script() -> String {
         data_path_port: 4789,
         public_address: Some(FLOATING_IP.into()),
         extra_chains: allow_lists::chain(&allow_list_tables())
-            + &source_port_remap::chains(&allow_list_tables()),
+            + &source_port_remap::chains(&source_port_tables()),
     })
 }
 
@@ -200,6 +203,29 @@ fn allow_list_tables() -> Tables {
     }
 }
 
+/// Returns sample tables with a task that sends from a published UDP port.
+fn source_port_tables() -> Tables {
+    let local = LocalEndpoint {
+        ifindex: LOOPBACK_INDEX,
+        container: 1,
+        is_leaf: true,
+    };
+    Tables {
+        endpoints: vec![EndpointEntry {
+            vni: 0,
+            address: container().address.into(),
+            node: 1,
+            local: Some(local),
+        }],
+        source_ports: vec![SourcePortEntry {
+            service: 1,
+            containers: [local.container].into(),
+            ports: [(5060, 5061)].into(),
+        }],
+        ..allow_list_tables()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -237,6 +263,7 @@ mod tests {
             "meta nfproto ipv6 fib daddr type {",
             "ip saddr { 192.0.2.1 } accept",
             "tcp masquerade to :",
+            "iif { 1 } meta l4proto udp masquerade to : udp sport map { 5060 : 5061 }",
             "dnat to jhash ip saddr",
             "ct original zone set",
             "dup to",

@@ -58,6 +58,21 @@ pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
     found
 }
 
+/// Lists the addresses of the tasks that may send from a published UDP port. The entries of a removed task
+/// are stale, because they would keep its successor from using the port for the same peer.
+pub fn senders(tables: &Tables) -> BTreeSet<IpAddr> {
+    let endpoints = tables.endpoints.iter();
+    endpoints
+        .filter(|endpoint| {
+            tables
+                .source_ports
+                .iter()
+                .any(|entry| entry.has_endpoint(endpoint))
+        })
+        .map(|endpoint| endpoint.address)
+        .collect()
+}
+
 /// A change of the firewall's translations.
 #[derive(Debug)]
 pub struct Change<'a> {

@@ -3,19 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 
 use skep_common::blocking::in_place;
 use skep_ebpf_loader::Tables;
 
 use crate::core::problems::Problems;
-use crate::firewall::core::conntrack::{list_requests, read_response};
-use crate::firewall::core::stale_flows::{Change, Translation};
+use crate::firewall::core::conntrack::{Entry, list_requests, read_response};
+use crate::firewall::core::stale_flows::{Change, Translation, senders};
 use crate::io::netlink_socket::{self, exchange};
 
 #[derive(Debug, Default)]
 pub struct Conntrack {
     /// The translations with which the kernel's entries are known to agree.
     checked: BTreeSet<Translation>,
+    /// The [`senders`] at that time.
+    senders: BTreeSet<IpAddr>,
 }
 
 impl Conntrack {
@@ -24,14 +27,26 @@ impl Conntrack {
         self.checked.clear();
     }
 
-    /// Deletes the stale entries if the translations have changed. `current` must already be in force. A
-    /// failure is added to `problems`, and the next call tries again.
+    /// Deletes the stale entries if the translations have changed, or one of the [`senders`] is removed.
+    /// `current` must already be in force. A failure is added to `problems`, and the next call tries again.
     pub fn sync(&mut self, current: BTreeSet<Translation>, tables: &Tables, problems: &mut Problems) {
-        if current == self.checked {
+        let senders = senders(tables);
+        let removed = &self.senders - &senders;
+        if current == self.checked && removed.is_empty() {
+            self.senders = senders;
             return;
         }
-        match in_place(|| delete_stale(&Change::new(&self.checked, &current, tables))) {
-            Ok(()) => self.checked = current,
+        let change = Change::new(&self.checked, &current, tables);
+        let deleted = in_place(|| {
+            delete_stale(|entry| {
+                removed.contains(&entry.original.source.ip()) || change.is_stale(entry.original, entry.reply)
+            })
+        });
+        match deleted {
+            Ok(()) => {
+                self.checked = current;
+                self.senders = senders;
+            }
             Err(error) => problems.extend([format!(
                 "UDP senders may not reach new tasks: cannot delete conntrack entries: {error}"
             )]),
@@ -39,13 +54,13 @@ impl Conntrack {
     }
 }
 
-fn delete_stale(change: &Change<'_>) -> io::Result<()> {
+fn delete_stale(is_stale: impl Fn(&Entry<'_>) -> bool) -> io::Result<()> {
     let socket = netlink_socket::open(libc::NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
     for request in list_requests() {
         exchange(&socket, &request, |datagram| {
             read_response(datagram, |entry| {
-                if change.is_stale(entry.original, entry.reply) {
+                if is_stale(&entry) {
                     deletions.push(entry.delete_request());
                 }
             })

@@ -5,17 +5,23 @@
 //! Reserving the port with a socket (`io/port_reservation.rs`) is not enough, because masquerading keeps a
 //! container's source port even if that port is reserved. So these rules run before Docker's rules, and give
 //! such a connection another port.
+//!
+//! The exception is a task that sends UDP from a target port of its own service (`source_ports.rs`). If the
+//! eBPF programs expect the replies, they mark the datagram, and the rules give it the published port.
 
 use std::collections::BTreeSet;
 
-use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
+use skep_ebpf_loader::{Protocol, PublishedEntry, SOURCE_PORT_MARK, Tables, published};
 
-use crate::core::nft_syntax::{nft_set, port_set};
+use crate::core::nft_syntax::{nft_set, port_set, sorted_set};
 use crate::core::ports::protocol_name;
 use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 /// The lowest port that a process can bind without privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+/// The conntrack zone of marked datagrams. The kernel translates only a flow's first packet, but a
+/// task can gain or lose the published port later. With their own zone, marked datagrams are a separate flow.
+const SOURCE_PORT_ZONE: u16 = 0x7370;
 
 /// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is
 /// published.
@@ -56,18 +62,22 @@ pub fn chains(tables: &Tables) -> String {
         return String::new();
     }
     let uplinks = nft_set(uplinks);
+    let is_marked = format!("meta mark {SOURCE_PORT_MARK:#x}");
+    let marked = marked_chains(tables, &is_marked);
     format!(
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
 \t}}
-{remap}\tchain skep_source_ports {{
+{remap}{marked}\tchain skep_source_ports {{
 \t\ttype nat hook postrouting priority srcnat - 1; policy accept;
 \t\toif != {uplinks} accept
+\t\t{is_marked} iifgroup {ENDPOINT_GROUP} goto skep_own_source_port
 {dispatch}\t}}
 \tchain skep_port_conflict {{
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
 \t}}
 \tchain skep_check_snat_port {{
+\t\t{is_marked} accept
 {check}\t}}
 \tchain skep_source_check {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
@@ -75,6 +85,43 @@ pub fn chains(tables: &Tables) -> String {
 \t}}
 "
     )
+}
+
+/// Returns the chains that give a marked datagram its published port. The rules can lag behind the eBPF maps.
+/// A datagram without a rule is dropped, because its flow would otherwise keep a wrong port.
+///
+/// A reply to a client of a host port has the mark too, and loses it here. Otherwise it would not match the
+/// routing rules for its connection's mark, such as those of a migration.
+fn marked_chains(tables: &Tables, is_marked: &str) -> String {
+    let rules = tables.source_ports.iter().filter_map(|entry| {
+        let endpoints = tables
+            .endpoints
+            .iter()
+            .filter(|endpoint| entry.has_endpoint(endpoint));
+        let interfaces = sorted_set(endpoints.filter_map(|endpoint| Some(endpoint.local?.ifindex)))?;
+        let ports = entry.ports.iter();
+        let ports = nft_set(ports.map(|(target, published)| format!("{target} : {published}")));
+        Some(format!(
+            "\t\tiif {interfaces} meta l4proto udp masquerade to : udp sport map {ports}\n"
+        ))
+    });
+    let rules: String = rules.collect();
+    let zones = match rules.is_empty() {
+        true => String::new(),
+        false => format!(
+            "\tchain skep_source_port_zone {{
+\t\ttype filter hook prerouting priority raw; policy accept;
+\t\t{is_marked} ct original zone set {SOURCE_PORT_ZONE}
+\t}}
+\tchain skep_source_port_reply {{
+\t\t# Runs after conntrack, and before the rules that set marks.
+\t\ttype filter hook prerouting priority mangle - 1; policy accept;
+\t\t{is_marked} ct direction reply meta mark set 0
+\t}}
+"
+        ),
+    };
+    format!("{zones}\tchain skep_own_source_port {{\n{rules}\t\tcounter drop\n\t}}\n")
 }
 
 /// Returns the chain that gives a connection a free source port in place of a published one. The chain also
