@@ -3,56 +3,36 @@
 //! chooses the services and the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::time::Duration;
 
-use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 use skep_model::Assignments;
 use skep_model::ingress_ipv6::derive;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::Port;
-use crate::core::problems::{Problem, Problems};
+use crate::core::problems::Problems;
+use crate::io::listener_watch::{Containers, ListenerWatch};
 use crate::io::namespace;
 use crate::links::core::interfaces::Snapshot;
 use crate::links::io::netlink::Links;
 use crate::mesh::core::ipv6::{Backend, backends, ipv4_only_warnings, ipv6_refused_warning};
 use crate::mesh::io::listeners::ipv4_only_ports;
 
-/// How often listening sockets are checked. A server may open its ports long after its container has started.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a check is this multiple of the check's duration, because socket tables can be large.
-const PAUSE_FACTOR: u32 = 20;
-
-/// One local task of each service, by the service's name. Each value has the task's network namespace and
-/// target ports.
-type SampleTasks = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
-
 pub struct IngressIpv6 {
     /// Whether each endpoint has its IPv6 address on the ingress network, by interface index. `None` means
     /// unknown.
     configured: BTreeMap<u32, Option<bool>>,
-    samples: watch::Sender<SampleTasks>,
-    warnings: watch::Receiver<Vec<Problem>>,
-    _checker: AbortOnDropHandle<()>,
+    /// The target ports on which one local task of each service listens only for IPv4, by the service's name.
+    ipv4_only: ListenerWatch<BTreeSet<Port>>,
 }
 
 impl IngressIpv6 {
     /// `existing` has the endpoints that are already connected. It is unknown whether they have their IPv6
     /// addresses, because an earlier agent process may have added them.
     pub fn new(existing: &BTreeMap<String, ConnectedEndpoint>) -> Self {
-        let samples = watch::Sender::default();
-        let (sender, warnings) = watch::channel(Vec::new());
-        let checker = tokio::spawn(check_listeners(samples.subscribe(), sender));
         Self {
             configured: existing.values().map(|local| (local.ifindex, None)).collect(),
-            samples,
-            warnings,
-            _checker: AbortOnDropHandle::new(checker),
+            ipv4_only: ListenerWatch::new(ipv4_only_ports),
         }
     }
 
@@ -72,7 +52,7 @@ impl IngressIpv6 {
         let running = snapshot.links.iter().filter(|link| link.running);
         let running: BTreeSet<u32> = running.map(|link| link.index).collect();
         self.configured.retain(|ifindex, _| running.contains(ifindex));
-        let mut samples = SampleTasks::new();
+        let mut samples = Containers::new();
         for backend in backends(assignments, locals) {
             if !running.contains(&backend.local.ifindex) {
                 continue;
@@ -89,10 +69,9 @@ impl IngressIpv6 {
                 problems.extend(self.configure(&backend, enabled, links).await.err());
             }
         }
-        if !samples.is_empty() {
-            problems.extend(self.warnings.borrow().clone());
+        for (service, ports) in self.ipv4_only.sync(samples) {
+            problems.extend(ipv4_only_warnings(&service, &ports));
         }
-        publish(&self.samples, samples);
         let mut locals = locals.clone();
         for local in locals.values_mut() {
             if self.configured.get(&local.ifindex) == Some(&Some(true)) {
@@ -121,26 +100,6 @@ impl IngressIpv6 {
                 ))
             }
             _ => Ok(()),
-        }
-    }
-}
-
-async fn check_listeners(mut samples: watch::Receiver<SampleTasks>, warnings: watch::Sender<Vec<Problem>>) {
-    loop {
-        let start = Instant::now();
-        let current = samples.borrow_and_update().clone();
-        let mut found = Vec::new();
-        for (service, (namespace, ports)) in current {
-            match ipv4_only_ports(&namespace, &ports) {
-                Ok(ports) => found.extend(ipv4_only_warnings(&service, &ports)),
-                Err(_) if !namespace::is_mounted(&namespace) => {}
-                Err(error) => tracing::warn!(service, error = %chain(&error), "cannot list a task's sockets"),
-            }
-        }
-        warnings.send_replace(found);
-        sleep((start.elapsed() * PAUSE_FACTOR).min(CHECK_INTERVAL)).await;
-        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, samples.changed()).await {
-            return;
         }
     }
 }
