@@ -37,6 +37,7 @@ use crate::floating_ip::io::{dsr_check, provider, router_check};
 use crate::flows::io::cleanup;
 use crate::flows::io::monitor::FlowMonitor;
 use crate::gateway::io::socket as gateway_socket;
+use crate::host_ports::io::ipv6_servers::Ipv6Servers;
 use crate::io::namespace::Namespace;
 use crate::io::nft_table::NftTable;
 use crate::io::sysctl;
@@ -129,6 +130,7 @@ pub async fn start(
         port_guards: PortGuards::default(),
         ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
         egress_ipv6: EgressIpv6::default(),
+        ipv6_servers: Ipv6Servers::default(),
         ban_maps: BanMaps::default(),
         ban_table: BanTable::default(),
         resolvers: Resolvers::new(dns.handle()),

@@ -80,14 +80,12 @@ pub fn egress(fixture: &Fixture) -> Result<()> {
 }
 
 fn from_client(fixture: &Fixture, request: &str, tasks: usize, source: &str) -> Result<()> {
-    // A proxy serves IPv6 clients of ports in host mode, as in Swarm.
-    let is_proxied = request.contains(&format!("]:{HOST_PORT}"));
     eventually(&format!("{request} from {source}"), || {
         let output = fixture
             .cluster
             .client
             .testbox(&words(&format!("{request} {BATCH}")))?;
-        responses(&output, tasks, (!is_proxied).then_some(source))
+        responses(&output, tasks, Some(source))
     })
 }
 

@@ -1,3 +1,4 @@
-//! Chooses host ports, and finds conflicts.
+//! Chooses host ports, finds conflicts, and builds the firewall rules for IPv6 clients.
 
 pub(crate) mod bindings;
+pub(crate) mod ipv6;

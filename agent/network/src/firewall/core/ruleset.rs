@@ -41,8 +41,7 @@ pub struct FirewallInputs<'a> {
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
-    /// The text of additional chains, which come from `access/core/allow_lists.rs` and
-    /// `mesh/core/source_port_remap.rs`.
+    /// The text of additional chains, which come from `access/`, `host_ports/` and `mesh/`.
     pub extra_chains: String,
 }
 

@@ -3,7 +3,7 @@
 //! accepts. The samples name the loopback as their interface, because every host has it.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
@@ -21,6 +21,7 @@ use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
 use crate::firewall::core::{docker_user, notrack};
+use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::source_port_remap;
 use crate::port_forwarding::core::host::HostTable;
@@ -30,12 +31,14 @@ use crate::port_forwarding::core::table::{ForwardedPort, ForwardingTable, Transp
 /// Addresses that are reserved for documentation (RFC 5737).
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
+/// An address that is reserved for documentation (RFC 3849).
+const NODE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 /// The target address of NAT rules in the samples.
 const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Returns the sample scripts for `nft -f`.
 pub fn scripts() -> [String; 7] {
-    let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
+    let outside = [IpAddr::V4(NODE), IpAddr::V6(NODE_V6)];
     [
         host_script(),
         rate_limit::script(&BTreeSet::from(outside)),
@@ -118,6 +121,13 @@ fn host_script() -> String {
         address: Ipv4Net::new_assert(NODE, 24),
         aliases: [(container.address, PLACEHOLDER)].into(),
     };
+    let ipv6_forwards = [Ipv6Addr::UNSPECIFIED, NODE_V6].map(|host_ip| Ipv6Forward {
+        record: PortRecord {
+            host_ip: host_ip.into(),
+            ..container.ports[0]
+        },
+        target: NODE_V6,
+    });
     script(&FirewallInputs {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
@@ -129,7 +139,8 @@ fn host_script() -> String {
         data_path_port: 4789,
         public_address: Some(FLOATING_IP.into()),
         extra_chains: allow_lists::chain(&allow_list_tables())
-            + &source_port_remap::chains(&source_port_tables()),
+            + &source_port_remap::chains(&source_port_tables())
+            + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables()),
     })
 }
 
@@ -258,6 +269,8 @@ mod tests {
             "tcp dport { 80 } dnat ip to",
             "fib daddr type local tcp dport 8080 dnat ip to",
             "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
+            "fib daddr type local tcp dport 8080 dnat ip6 to [2001:db8::1]:80",
+            "ip6 daddr 2001:db8::1 tcp dport 8080 dnat ip6 to",
             "ip6 saddr 2001:db8::2/128 accept",
             "ip saddr { 198.51.100.0/32,",
             "meta nfproto ipv6 fib daddr type {",

@@ -11,6 +11,7 @@ use skep_ebpf_loader::{Protocol, Tables};
 use crate::core::constants::{MESH_ADDRESS, RESOLVER};
 use crate::firewall::core::conntrack::Tuple;
 use crate::firewall::core::ruleset::{FirewallInputs, alias_of};
+use crate::host_ports::core::ipv6::Ipv6Forward;
 
 /// A UDP port of this node, and one destination to which the firewall translates it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +57,18 @@ pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
         }
     }
     found
+}
+
+/// Lists the translations of UDP host ports for IPv6 clients.
+pub fn ipv6_host_translations(forwards: &[Ipv6Forward]) -> impl Iterator<Item = Translation> {
+    let forwards = forwards.iter();
+    forwards
+        .filter(|forward| forward.record.port().protocol == Protocol::Udp)
+        .map(|forward| Translation {
+            port: forward.record.host_port,
+            address: forward.record.host_ip,
+            target: SocketAddr::new(forward.target.into(), forward.record.container_port),
+        })
 }
 
 /// Lists the addresses of the tasks that may send from a published UDP port. The entries of a removed task

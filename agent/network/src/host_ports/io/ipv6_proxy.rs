@@ -1,5 +1,6 @@
 //! Proxies IPv6 clients of a container's host ports to the container's IPv4 address, as docker-proxy does in
-//! Swarm. The data plane and the firewall enforce allow lists before a packet gets here.
+//! Swarm. The data plane and the firewall enforce allow lists before a packet gets here. Clients that the
+//! firewall forwards (`core/ipv6.rs`) do not get here.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice, IoSliceMut};

@@ -1,6 +1,6 @@
 //! Binds the ports that containers on overlays publish on this node, so that a port has only one owner. The
-//! firewall forwards IPv4 clients before they reach these sockets. IPv6 clients are served by
-//! `ipv6_proxy.rs`.
+//! firewall forwards IPv4 clients before they reach these sockets. `ipv6_proxy.rs` serves the IPv6
+//! clients that it does not forward.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};

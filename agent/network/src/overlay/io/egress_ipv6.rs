@@ -2,6 +2,7 @@
 //! firewall masquerades them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 use crate::NetworkError;
@@ -20,14 +21,14 @@ pub struct EgressIpv6 {
 impl EgressIpv6 {
     /// Turns on IPv6 forwarding and adds missing routes. Does nothing if no container needs IPv6 access to
     /// the outside. With `full`, also repairs neighbour entries and sysctls, which can change without a
-    /// netlink event.
+    /// netlink event. Returns the addresses to which the host forwards.
     pub async fn sync(
         &mut self,
         links: &Links,
         snapshot: &Snapshot,
         locals: &BTreeMap<String, ConnectedEndpoint>,
         full: bool,
-    ) -> Result<(), NetworkError> {
+    ) -> Result<BTreeSet<Ipv6Addr>, NetworkError> {
         if full {
             sysctl::keep_router_advertisements(&self.autoconfigured)?;
         }
@@ -38,11 +39,11 @@ impl EgressIpv6 {
         });
         let endpoints: Vec<_> = endpoints.collect();
         if endpoints.is_empty() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
         if !sysctl::is_forwarding_ipv6() {
             if snapshot.default_routes_v6.is_empty() {
-                return Ok(());
+                return Ok(BTreeSet::new());
             }
             self.start_forwarding().await?;
         }
@@ -50,7 +51,7 @@ impl EgressIpv6 {
             true => Some(links.permanent_neighbours().await?),
             false => None,
         };
-        for (address, link, mac) in endpoints {
+        for &(address, link, mac) in &endpoints {
             let is_intact = snapshot.own_routes_v6.contains(&address)
                 && neighbours
                     .as_ref()
@@ -59,7 +60,7 @@ impl EgressIpv6 {
                 links.route_ipv6(link, address, mac).await?;
             }
         }
-        Ok(())
+        Ok(endpoints.iter().map(|(address, ..)| *address).collect())
     }
 
     async fn start_forwarding(&mut self) -> Result<(), NetworkError> {

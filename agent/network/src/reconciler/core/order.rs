@@ -64,6 +64,8 @@ pub enum Input {
     OccupiedPorts,
     /// The endpoints, including their IPv6 addresses on the ingress network.
     Endpoints,
+    /// The IPv6 addresses on Skep's interfaces to which the host forwards packets.
+    RoutedIpv6,
     Gwbridge,
     /// The bridges that containers may reach.
     OpenBridges,
@@ -152,6 +154,7 @@ pub const STEPS: &[StepSpec] = &[
         .writes(&[Endpoints]),
     step(Step::EgressIpv6, "the containers' IPv6 path to the outside")
         .reads(&[Snapshot, Endpoints, Timer])
+        .writes(&[RoutedIpv6])
         .needs(&[Step::Interfaces]),
     step(Step::Bridges, "the containers' addresses on docker_gwbridge")
         .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, NodeLinks])
@@ -202,7 +205,7 @@ pub const STEPS: &[StepSpec] = &[
         .reads(&[Assignments, Health, Uplinks, FirewallLoss, NftEvent, Timer]),
     step(Step::Firewall, "the firewall")
         .reads(&[
-            Assignments, Tables, Endpoints, Uplinks, OccupiedPorts, OpenBridges,
+            Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
             DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];

@@ -12,6 +12,7 @@ use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
 use crate::dns::io::zone_server::ZoneServer;
 use crate::firewall::io::conntrack::Conntrack;
+use crate::host_ports::io::ipv6_servers::Ipv6Servers;
 use crate::io::nft_table::NftTable;
 use crate::links::io::node_interfaces::NodeInterfaces;
 use crate::mesh::io::ipv6::IngressIpv6;
@@ -46,6 +47,7 @@ pub struct Features {
     pub port_guards: PortGuards,
     pub ingress_ipv6: IngressIpv6,
     pub egress_ipv6: EgressIpv6,
+    pub ipv6_servers: Ipv6Servers,
     pub ban_maps: BanMaps,
     pub ban_table: BanTable,
     pub resolvers: Resolvers,

@@ -22,6 +22,7 @@ use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
 use crate::gateway::core::config::{GatewayInput, build_config};
+use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::ipsec::core::policies::{Selector, cover_a_peer};
 use crate::ipsec::io::xfrm;
 use crate::links::core::uplinks::{self, Uplinks};
@@ -199,14 +200,16 @@ impl NetworkReconciler {
         run.write(&mut self.values.endpoints, endpoints);
     }
 
-    async fn egress_ipv6(&mut self, run: &StepRun) -> StepResult {
+    async fn egress_ipv6(&mut self, run: &mut StepRun) -> StepResult {
         let synced = self.features.egress_ipv6.sync(
             self.driver.links(),
             self.values.snapshot.read(run),
             self.values.endpoints.read(run),
             run.has_changed(Input::Timer),
         );
-        Ok(synced.await?)
+        let routed = synced.await?;
+        run.write(&mut self.values.routed_ipv6, routed);
+        Ok(())
     }
 
     async fn bridges(&mut self, run: &mut StepRun) -> StepResult {
@@ -393,6 +396,8 @@ impl NetworkReconciler {
         let assignments = values.assignments.read(run);
         let tables = values.tables.read(run);
         let locals = values.endpoints.read(run);
+        let routed_ipv6 = values.routed_ipv6.read(run);
+        let ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
         let inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
@@ -403,12 +408,15 @@ impl NetworkReconciler {
             node_index: self.config.self_index,
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
-            extra_chains: allow_lists::chain(tables) + &source_port_remap::chains(tables),
+            extra_chains: allow_lists::chain(tables)
+                + &source_port_remap::chains(tables)
+                + &host_ports_ipv6::chain(&ipv6_forwards, tables),
         };
         let user_rules = *values.docker_user.read(run);
         let script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
         in_force(self.features.firewall.sync(script).await)?;
-        let translations = stale_flows::translations(&inputs);
+        let mut translations = stale_flows::translations(&inputs);
+        translations.extend(stale_flows::ipv6_host_translations(&ipv6_forwards));
         self.features
             .conntrack
             .sync(translations, tables, &mut run.problems);

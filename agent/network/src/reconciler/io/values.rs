@@ -1,7 +1,7 @@
 //! The values that steps read and write. [`Input`] describes each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use skep_ebpf_loader::{GwbridgeEntry, Tables};
@@ -39,6 +39,7 @@ pub struct Values {
     pub uplinks: Value<Uplinks>,
     pub occupied_ports: Value<BTreeSet<Port>>,
     pub endpoints: Value<Endpoints>,
+    pub routed_ipv6: Value<BTreeSet<Ipv6Addr>>,
     pub gwbridge: Value<Option<GwbridgeEntry>>,
     pub open_bridges: Value<BTreeSet<u32>>,
     pub forwarded_ports: Value<Option<HostTable>>,
@@ -67,6 +68,7 @@ impl Values {
             uplinks: empty(Input::Uplinks),
             occupied_ports: empty(Input::OccupiedPorts),
             endpoints: empty(Input::Endpoints),
+            routed_ipv6: empty(Input::RoutedIpv6),
             gwbridge: empty(Input::Gwbridge),
             open_bridges: empty(Input::OpenBridges),
             forwarded_ports: empty(Input::ForwardedPorts),
