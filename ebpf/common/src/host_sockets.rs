@@ -2,6 +2,8 @@
 //! that a socket has dialed, the mark on the agent's sockets, and the placeholder addresses that stand for
 //! dedicated floating IPs. `ebpf/programs/src/host_socket_rules.rs` has the rules.
 
+use core::net::Ipv6Addr;
+
 use crate::Address;
 
 /// The number of destinations that are remembered for an unconnected socket.
@@ -42,6 +44,20 @@ pub const PLACEHOLDERS_COUNT: u32 = 1 << (32 - PLACEHOLDERS_PREFIX);
 pub const fn is_placeholder(address_be: u32) -> bool {
     let octets = address_be.to_ne_bytes();
     octets[0] == PLACEHOLDERS[0] && octets[1] == PLACEHOLDERS[1] && octets[2] & 0xfe == PLACEHOLDERS[2]
+}
+
+/// The placeholder address to which the firewall translates the IPv6 connections of a node's containers to
+/// its published ports. It is a unique local address, because link-local packets cannot be forwarded.
+pub const MESH_ADDRESS_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x7000, 1, 0, 0, 0, 1);
+
+/// Whether the address is [`MESH_ADDRESS_V6`].
+#[inline(always)]
+pub const fn is_mesh_address_v6(address: Address) -> bool {
+    const BITS: u128 = MESH_ADDRESS_V6.to_bits();
+    address.words_be[0] == const { ((BITS >> 96) as u32).to_be() }
+        && address.words_be[1] == const { ((BITS >> 64) as u32).to_be() }
+        && address.words_be[2] == const { ((BITS >> 32) as u32).to_be() }
+        && address.words_be[3] == const { (BITS as u32).to_be() }
 }
 
 /// The SO_MARK ("skgu") of the sockets with which the agent reserves published ports. These sockets bypass

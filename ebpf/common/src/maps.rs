@@ -139,7 +139,7 @@ macro_rules! with_maps {
                 COUNTERS: PerCpuArray<u64>, Fixed(COUNTER_SLOTS), Pinned;
                 /// The tail call targets. IPv6 has separate programs, so that it gets a full stack for its
                 /// longer addresses and does not slow IPv4.
-                PROGRAMS: ProgramArray, Fixed(4), Pinned;
+                PROGRAMS: ProgramArray, Fixed(5), Pinned;
                 /// The sampling programs of `flow_monitor.rs`. The map is unpinned on purpose: the kernel
                 /// then clears it when the agent exits, which stops the sampling.
                 SAMPLERS: ProgramArray, Fixed(2), Unpinned;

@@ -12,6 +12,7 @@ pub const KEY_V6: u32 = 1 << 31;
 pub const CONTAINER_V6: u32 = 0;
 pub const OVERLAY_V6: u32 = 1;
 pub const UPLINK_V6: u32 = 2;
+pub const HOST_V6: u32 = 4;
 /// The slot of `PROGRAMS` for packets that `from_uplink` has decapsulated.
 pub const OVERLAY: u32 = 3;
 

@@ -25,9 +25,9 @@ pub use io::program_loader::{Program, check_programs};
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
     ADDRESS_LIFETIME_S, CONFINED_MARK, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, ECHO_PAYLOAD,
-    ETHERTYPE_TEST, GATEWAY_MAC, GUARD_MARK, MAX_PORT_RANGES, MAX_ROUTED_NETWORKS, PLACEHOLDERS,
-    PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, Redirect, RuleKey, SOURCE_PORT_MARK, TUNNEL_ADDRESSES,
-    ViolationKey, Workload, published,
+    ETHERTYPE_TEST, GATEWAY_MAC, GUARD_MARK, MAX_PORT_RANGES, MAX_ROUTED_NETWORKS, MESH_ADDRESS_V6,
+    PLACEHOLDERS, PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, Redirect, RuleKey, SOURCE_PORT_MARK,
+    TUNNEL_ADDRESSES, ViolationKey, Workload, published,
 };
 pub use skep_ebpf_common::{ADMITTED_MARK, ADMITTED_WITHOUT_DF, UNFILTERED_MARK};
 pub use tables::*;

@@ -128,13 +128,7 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             if host == "127.0.0.1" {
                 continue;
             }
-            // Tasks cannot dial the routing mesh on their own node by IPv6, so they use their default
-            // gateway: see docs/guides/ipv6.md.
-            let host = match fixture.topology.is_ipv6() {
-                true => "$(busybox ip -4 route | busybox awk '/^default/ { print $3 }')",
-                false => &host,
-            };
-            let get = format!("skep-testbox get http://{host}:{MESH_PORT}/ {BATCH}");
+            let get = format!("skep-testbox get 'http://{host}:{MESH_PORT}/' {BATCH}");
             eventually(&format!("{get} in the task on {}", node.name()), || {
                 responses(&fixture.in_task(node, &get)?, 2, None)
             })?;

@@ -2,5 +2,6 @@
 
 pub(crate) mod entries;
 pub(crate) mod ipv6;
+pub(crate) mod ipv6_hairpin;
 pub(crate) mod source_port_remap;
 pub(crate) mod source_ports;

@@ -12,7 +12,7 @@ use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_common::{FileError, chain};
 use skep_ebpf_common::map_spec::Pinning;
-use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6, maps};
+use skep_ebpf_common::{CONTAINER_V6, Config, HOST_V6, OVERLAY, OVERLAY_V6, UPLINK_V6, maps};
 
 use crate::core::btf_fallback::without_global_contexts;
 use crate::core::table_sizes::{half_open_flows, max_entries};
@@ -92,6 +92,7 @@ const V6: &[(&str, u32)] = &[
     ("from_container_v6", CONTAINER_V6),
     ("from_overlay_v6", OVERLAY_V6),
     ("from_uplink_v6", UPLINK_V6),
+    ("from_host_v6", HOST_V6),
 ];
 
 /// The object to load, and its settings.

@@ -356,3 +356,33 @@ fn published_port_works_on_every_node_and_keeps_client_address() {
         assert!(ping_v6(&lab.client, address));
     }
 }
+
+/// The firewall translates a container's connection to its own node into one from the node's address to
+/// [`MESH_ADDRESS_V6`]. The third node has no task.
+#[test]
+fn mesh_address_leads_from_each_node_to_all_tasks() {
+    let lab = mesh();
+    for node in &lab.nodes {
+        let own = node_address_v6(node.index);
+        let space = &node.space;
+        space
+            .run(|| std::fs::write("/proc/sys/net/ipv6/conf/skep0/disable_ipv6", "0"))
+            .expect("switch IPv6 on");
+        space.ip(&format!(
+            "neighbour add {MESH_ADDRESS_V6} lladdr 02:42:00:00:00:01 dev skep0"
+        ));
+        space.ip(&format!("route add {MESH_ADDRESS_V6}/128 dev skep0 src {own}"));
+        let output: Vec<String> = (0..40)
+            .map(|_| fetch(space, MESH_ADDRESS_V6, 8080).expect("published"))
+            .collect();
+        assert!(
+            output.iter().all(|s| s.ends_with(&format!(" {own}"))),
+            "{output:?}"
+        );
+        for task in ["task10", "task11"] {
+            assert!(output.iter().any(|s| s.starts_with(task)), "{output:?}");
+        }
+        assert_eq!(exchange(space, MESH_ADDRESS_V6, 5353, 5).expect("published"), 5);
+        assert_refused(space, MESH_ADDRESS_V6, 8081);
+    }
+}

@@ -13,7 +13,12 @@ use skep_ebpf_loader::*;
 use crate::lab::{Lab, Node};
 use crate::workloads::{APP, app, fetch, serve};
 
-const IPV6_PROGRAMS: [&str; 3] = ["from_container_v6", "from_overlay_v6", "from_uplink_v6"];
+const IPV6_PROGRAMS: [&str; 4] = [
+    "from_container_v6",
+    "from_overlay_v6",
+    "from_uplink_v6",
+    "from_host_v6",
+];
 
 /// One node with one container. Nothing is synchronized yet.
 fn lab() -> Lab {

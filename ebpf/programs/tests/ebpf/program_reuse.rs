@@ -46,7 +46,7 @@ fn the_same_build_loads_nothing() {
         assert_eq!(lab.sync()[0].attached.len(), 1);
         // The IPv6 programs are loaded later, and are reused like the others.
         lab.network(APP, "fd00:3::/64", false);
-        assert_eq!(restart(&mut lab, |_| {}), 3);
+        assert_eq!(restart(&mut lab, |_| {}), 4);
         assert_eq!(restart(&mut lab, |_| {}), 0);
     }
 }

@@ -23,7 +23,7 @@ use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
 use crate::firewall::core::{docker_user, notrack};
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
-use crate::mesh::core::source_port_remap;
+use crate::mesh::core::{ipv6_hairpin, source_port_remap};
 use crate::port_forwarding::core::host::HostTable;
 use crate::port_forwarding::core::rules;
 use crate::port_forwarding::core::table::{ForwardedPort, ForwardingTable, Transport};
@@ -140,7 +140,8 @@ fn host_script() -> String {
         public_address: Some(FLOATING_IP.into()),
         extra_chains: allow_lists::chain(&allow_list_tables())
             + &source_port_remap::chains(&source_port_tables())
-            + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables()),
+            + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables())
+            + &ipv6_hairpin::chains(&BTreeSet::from(ports), &allow_list_tables()),
     })
 }
 
@@ -271,6 +272,7 @@ mod tests {
             "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
             "fib daddr type local tcp dport 8080 dnat ip6 to [2001:db8::1]:80",
             "ip6 daddr 2001:db8::1 tcp dport 8080 dnat ip6 to",
+            "ip6 daddr { 2001:db8::2 } udp dport { 514 } dnat ip6 to fd73:6b65:7000:1::1",
             "ip6 saddr 2001:db8::2/128 accept",
             "ip saddr { 198.51.100.0/32,",
             "meta nfproto ipv6 fib daddr type {",

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use skep_ebpf_loader::{Protocol, Tables};
+use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, Tables};
 
 use crate::core::constants::{MESH_ADDRESS, RESOLVER};
+use crate::core::ports::Port;
 use crate::firewall::core::conntrack::Tuple;
 use crate::firewall::core::ruleset::{FirewallInputs, alias_of};
 use crate::host_ports::core::ipv6::Ipv6Forward;
@@ -69,6 +70,16 @@ pub fn ipv6_host_translations(forwards: &[Ipv6Forward]) -> impl Iterator<Item = 
             address: forward.record.host_ip,
             target: SocketAddr::new(forward.target.into(), forward.record.container_port),
         })
+}
+
+/// Lists the translations of UDP ports in the routing mesh for the IPv6 connections of containers.
+pub fn ipv6_mesh_translations(ports: &BTreeSet<Port>) -> impl Iterator<Item = Translation> {
+    let ports = ports.iter().filter(|port| port.protocol == Protocol::Udp);
+    ports.map(|port| Translation {
+        port: port.number,
+        address: Ipv6Addr::UNSPECIFIED.into(),
+        target: SocketAddr::new(MESH_ADDRESS_V6.into(), port.number),
+    })
 }
 
 /// Lists the addresses of the tasks that may send from a published UDP port. The entries of a removed task

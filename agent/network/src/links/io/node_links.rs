@@ -51,6 +51,7 @@ impl Links {
             self.remove(HOST_NAME).await?;
             let pair = LinkVeth::new(HOST_NAME, HOST_PEER_NAME).address(HOST_MAC.to_vec());
             self.add(HOST_NAME, pair.build()).await?;
+            sysctl::disable_ipv6(HOST_NAME)?;
         }
         set_node_sysctls()?;
         let snapshot = self.snapshot().await?;
@@ -142,7 +143,9 @@ pub(super) fn set_node_sysctls() -> Result<(), LinkError> {
     NODE_LINKS
         .into_iter()
         .try_for_each(sysctl::configure_container_facing)?;
-    NODE_LINKS.into_iter().try_for_each(sysctl::disable_ipv6)?;
+    // `overlay/io/egress_ipv6.rs` may have turned IPv6 on for the node's end of the veth pair.
+    let mut others = NODE_LINKS.into_iter().filter(|name| *name != HOST_NAME);
+    others.try_for_each(sysctl::disable_ipv6)?;
     Ok(sysctl::route_localnet(HOST_NAME, true)?)
 }
 

@@ -1,15 +1,18 @@
 //! Lets containers with an IPv6 address reach the outside, if the host has an IPv6 default route. The
-//! firewall masquerades them.
+//! firewall masquerades them. Also routes their connections to the node's own published ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
+use skep_ebpf_loader::{GATEWAY_MAC, MESH_ADDRESS_V6};
+
 use crate::NetworkError;
+use crate::core::constants::MIN_MTU_V6;
 use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::firewall::io::iptables;
 use crate::io::sysctl;
-use crate::links::core::interfaces::Snapshot;
+use crate::links::core::interfaces::{HOST_NAME, Snapshot};
 use crate::links::io::netlink::Links;
 
 #[derive(Default)]
@@ -37,7 +40,7 @@ impl EgressIpv6 {
             let link = snapshot.by_index(local.ifindex)?;
             Some((local.address_v6?, link, mac(local.address)))
         });
-        let endpoints: Vec<_> = endpoints.collect();
+        let mut endpoints: Vec<_> = endpoints.collect();
         if endpoints.is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -47,6 +50,9 @@ impl EgressIpv6 {
             }
             self.start_forwarding().await?;
         }
+        // The kernel has no IPv6 on an interface with a smaller MTU.
+        let host = snapshot.by_name(HOST_NAME).filter(|link| link.mtu >= MIN_MTU_V6);
+        endpoints.extend(host.map(|link| (MESH_ADDRESS_V6, link, GATEWAY_MAC)));
         let neighbours = match full {
             true => Some(links.permanent_neighbours().await?),
             false => None,

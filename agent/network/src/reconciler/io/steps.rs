@@ -26,7 +26,7 @@ use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::ipsec::core::policies::{Selector, cover_a_peer};
 use crate::ipsec::io::xfrm;
 use crate::links::core::uplinks::{self, Uplinks};
-use crate::mesh::core::source_port_remap;
+use crate::mesh::core::{ipv6_hairpin, source_port_remap};
 use crate::overlay::core::entries::OverlayInputs;
 use crate::peers::core::{peer_addresses, probes};
 use crate::port_forwarding::core::mesh as forwarding;
@@ -398,6 +398,7 @@ impl NetworkReconciler {
         let locals = values.endpoints.read(run);
         let routed_ipv6 = values.routed_ipv6.read(run);
         let ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
         let inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
@@ -410,13 +411,15 @@ impl NetworkReconciler {
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
             extra_chains: allow_lists::chain(tables)
                 + &source_port_remap::chains(tables)
-                + &host_ports_ipv6::chain(&ipv6_forwards, tables),
+                + &host_ports_ipv6::chain(&ipv6_forwards, tables)
+                + &ipv6_hairpin::chains(&ipv6_ports, tables),
         };
         let user_rules = *values.docker_user.read(run);
         let script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
         in_force(self.features.firewall.sync(script).await)?;
         let mut translations = stale_flows::translations(&inputs);
         translations.extend(stale_flows::ipv6_host_translations(&ipv6_forwards));
+        translations.extend(stale_flows::ipv6_mesh_translations(&ipv6_ports));
         self.features
             .conntrack
             .sync(translations, tables, &mut run.problems);

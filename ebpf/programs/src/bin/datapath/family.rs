@@ -4,7 +4,7 @@
 use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use skep_ebpf_common::{
     Address, DropReason, InterfaceValue, KEY_V6, NetworkValue, PUBLISHED_V6, SAMPLER_V4, SAMPLER_V6,
-    endpoint_mac, mac_with_tail,
+    endpoint_mac, is_mesh_address_v6, mac_with_tail,
 };
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::Headers;
@@ -36,8 +36,8 @@ pub trait Family: Ip + 'static {
     fn likely_tail(self, interface: &InterfaceValue) -> u32;
     /// Whether the address is in the network's subnet.
     fn is_inside(self, network: &NetworkValue) -> bool;
-    /// Whether this is one of the link-local addresses that stand for published ports in a node's own
-    /// traffic: the mesh address or a placeholder.
+    /// Whether this is one of the addresses that stand for published ports in a node's own traffic: a mesh
+    /// address or a placeholder.
     fn is_host_placeholder(self) -> bool;
     fn set_route(params: &mut FibLookup, source: Self, destination: Self);
     /// The drop reason for an interface that has no entry for this family.
@@ -132,10 +132,9 @@ impl Family for Address {
         difference == 0
     }
 
-    /// Always false, because the node's own connections to published ports are always translated to IPv4.
     #[inline(always)]
     fn is_host_placeholder(self) -> bool {
-        false
+        is_mesh_address_v6(self)
     }
 
     #[inline(always)]

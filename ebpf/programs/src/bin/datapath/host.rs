@@ -2,12 +2,13 @@
 //! connections into the node's own veth pair. The agent's flow announcements arrive on that pair too.
 //! `docker_user.rs` and `gwbridge.rs` handle all other packets on it.
 
-use skep_ebpf_common::{DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_placeholder};
+use skep_ebpf_common::{Address, DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_placeholder};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::verdict::Verdict;
 
+use crate::family::Family;
 use crate::headers::read_headers;
 use crate::maps::{is_host_placeholder, node};
 use crate::scratch::{ReturnPath, Scratch};
@@ -36,12 +37,32 @@ pub fn run(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     if !is_host_placeholder(destination_be) {
         return gwbridge::from_host(skb, scratch);
     }
+    scratch.port.dedicated = u32::from(is_placeholder(destination_be));
+    to_mesh(skb, scratch)
+}
+
+/// Handles the IPv6 connections of the node's containers, which the firewall has translated. The node's own
+/// processes always reach published ports over IPv4.
+#[inline(always)]
+pub fn run_v6(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict {
+    if read_headers(skb, &mut scratch.packet) == 0 {
+        return Verdict::drop(DropReason::Malformed);
+    }
+    scratch.reply.return_path = ReturnPath::Plain;
+    if !scratch.packet.headers.destination_be.is_host_placeholder() {
+        return Verdict::drop(DropReason::UnsupportedProtocol);
+    }
+    scratch.port.dedicated = 0;
+    to_mesh(skb, scratch)
+}
+
+#[inline(always)]
+fn to_mesh<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
     scratch.network.vni = 0;
     scratch.mesh.flow_flags = 0;
-    scratch.port.dedicated = u32::from(is_placeholder(destination_be));
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }

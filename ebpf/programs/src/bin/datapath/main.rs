@@ -54,7 +54,7 @@ mod vip;
 use aya_ebpf::bindings::TC_ACT_UNSPEC;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
+use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
 use skep_ebpf_programs::verdict::Verdict;
 
 use family::Family;
@@ -163,10 +163,13 @@ pub fn from_uplink_v6(context: TcContext) -> i32 {
 /// node's own veth pair.
 #[classifier]
 pub fn from_host(context: TcContext) -> i32 {
-    if !is_active() {
-        return TC_ACT_UNSPEC;
-    }
-    run(&context, host::run)
+    let otherwise = Verdict::drop(DropReason::UnsupportedProtocol);
+    enter(&context, host::run, HOST_V6, otherwise)
+}
+
+#[classifier]
+pub fn from_host_v6(context: TcContext) -> i32 {
+    run::<Address>(&context, host::run_v6)
 }
 
 #[cfg(not(test))]
