@@ -22,6 +22,7 @@ pub(crate) mod log_rewriter;
 pub(crate) mod move_proposal;
 pub(crate) mod name_generator;
 pub(crate) mod name_lookup;
+pub(crate) mod port_filter;
 pub(crate) mod query;
 pub(crate) mod remote_containers;
 pub(crate) mod time;

@@ -85,6 +85,8 @@ pub fn are_chosen_and_shown(fixture: &Fixture) -> Result<()> {
     ] {
         ensure!(listed.contains(mapping), "{listed}");
     }
+    let found = docker(node, "ps --filter publish=8231 --format {{.Names}}")?;
+    ensure!(found == "second", "{found}");
     let own = node.address().to_string();
     let bridge = gwbridge_address(node)?;
     for (caller, address) in [("first", own.as_str()), ("second", GATEWAY)] {
