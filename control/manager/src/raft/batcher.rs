@@ -2,15 +2,18 @@
 //! commit. `batch.rs` defines the entry. openraft itself accepts entries faster than a disk can store them,
 //! so this queue is also what limits the number of entries in memory.
 //!
-//! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it
-//! is written at once.
+//! One entry is in flight at a time. If none is, a command is written at once. Only a busy leader pauses
+//! between entries: each entry costs every manager two fsyncs and a copy of the changed parts of the state,
+//! and the pause lets the callers of one entry share the next one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use super::batch::pack;
 use super::state_machine::Raft;
@@ -19,6 +22,11 @@ use super::types::*;
 const MAX_BATCH_COMMANDS: usize = 256;
 /// The max size of one entry, unless a single command is larger.
 const MAX_BATCH_BYTES: usize = 256 << 10;
+/// The leader pauses after an entry with at least this many commands. The planners, the nodes' reports and
+/// one user together stay below it.
+const BUSY_BATCH_COMMANDS: usize = 4;
+/// A pause is as long as the entry before it took, up to this limit.
+const MAX_PAUSE: Duration = Duration::from_millis(25);
 
 /// Why a command has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +90,23 @@ struct Queue {
     is_served: bool,
 }
 
+impl Queue {
+    /// The number of waiting commands that the next entry can hold.
+    fn batch_size(&self) -> usize {
+        let mut bytes = 0;
+        let fitting = self.waiting.iter().take(MAX_BATCH_COMMANDS).take_while(|waiter| {
+            bytes += waiter.command.len();
+            bytes <= MAX_BATCH_BYTES
+        });
+        fitting.count().max(1).min(self.waiting.len())
+    }
+
+    /// Whether more commands wait than the next entry can hold.
+    fn exceeds_batch(&self) -> bool {
+        self.waiting.len() > self.batch_size()
+    }
+}
+
 pub struct Batcher<C> {
     core: C,
     queue: Mutex<Queue>,
@@ -116,6 +141,8 @@ impl<C: Core> Batcher<C> {
     async fn serve(self: Arc<Self>) {
         while let Some(batch) = self.next_batch() {
             let term = self.core.term();
+            let is_busy = batch.len() >= BUSY_BATCH_COMMANDS;
+            let started_at = Instant::now();
             let written = tokio::spawn(self.clone().commit(batch));
             // openraft may never return a result for an entry that was proposed before leadership was lost.
             // So stop waiting when this leader steps down. Otherwise that entry would block all later
@@ -124,6 +151,9 @@ impl<C: Core> Batcher<C> {
                 _ = written => {}
                 () = self.core.wait_for_step_down(term) => {}
             }
+            if is_busy && !self.queue.lock().exceeds_batch() {
+                sleep(started_at.elapsed().min(MAX_PAUSE)).await;
+            }
         }
     }
 
@@ -131,16 +161,7 @@ impl<C: Core> Batcher<C> {
     fn next_batch(&self) -> Option<Vec<Waiter>> {
         let mut queue = self.queue.lock();
         queue.waiting.retain(|waiter| !waiter.reply.is_closed());
-        let mut bytes = 0;
-        let fitting = queue
-            .waiting
-            .iter()
-            .take(MAX_BATCH_COMMANDS)
-            .take_while(|waiter| {
-                bytes += waiter.command.len();
-                bytes <= MAX_BATCH_BYTES
-            });
-        let count = fitting.count().max(1).min(queue.waiting.len());
+        let count = queue.batch_size();
         queue.is_served = count > 0;
         (count > 0).then(|| queue.waiting.drain(..count).collect())
     }
@@ -162,13 +183,11 @@ impl<C: Core> Batcher<C> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
+    use futures_util::future::join_all;
     use prost::Message;
     use skep_model::{Change, Command, CreateNetwork};
     use tokio::sync::watch;
     use tokio::task::JoinHandle;
-    use tokio::time::sleep;
 
     use super::*;
     use crate::raft::batch::unpack;
@@ -216,8 +235,7 @@ mod tests {
         }
     }
 
-    /// Returns once the command is queued or in flight.
-    async fn write(batcher: &Arc<Batcher<Scripted>>, number: i64, bytes: usize) -> JoinHandle<Outcome> {
+    fn encode(number: i64, bytes: usize) -> Vec<u8> {
         let command = Command {
             now: number,
             change: Some(Change::CreateNetwork(CreateNetwork {
@@ -226,8 +244,13 @@ mod tests {
             })),
             request_id: None,
         };
+        command.encode_to_vec()
+    }
+
+    /// Returns once the command is queued or in flight.
+    async fn write(batcher: &Arc<Batcher<Scripted>>, number: i64, bytes: usize) -> JoinHandle<Outcome> {
         let batcher = batcher.clone();
-        let writing = tokio::spawn(async move { batcher.write(command.encode_to_vec()).await });
+        let writing = tokio::spawn(async move { batcher.write(encode(number, bytes)).await });
         sleep(Duration::from_millis(1)).await;
         writing
     }
@@ -245,6 +268,36 @@ mod tests {
         assert_eq!(write(&batcher, 6, 0).await.await.unwrap(), Ok(vec![6]));
         let expected = [vec![1], vec![2, 3], vec![4], vec![5], vec![6]];
         assert_eq!(*batcher.core.entries.lock(), expected);
+    }
+
+    /// Lets each caller write `rounds` commands in turn, with a short delay before each. Returns the number of
+    /// commands in each entry.
+    async fn entry_sizes(callers: u64, rounds: usize) -> Vec<usize> {
+        let batcher = &Batcher::new(Scripted::default());
+        let call = async |caller| {
+            for _ in 0..rounds {
+                sleep(Duration::from_millis(1 + caller % 2)).await;
+                batcher.write(encode(1, 0)).await.unwrap();
+            }
+        };
+        join_all((0..callers).map(call)).await;
+        batcher.core.entries.lock().iter().map(Vec::len).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_busy_leader_waits_for_its_callers_to_return() {
+        assert_eq!(entry_sizes(8, 3).await, [4, 8, 8, 4]);
+        assert_eq!(entry_sizes(2, 3).await, [1; 6]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_entry_is_not_delayed() {
+        let batcher = Batcher::new(Scripted::default());
+        let writes = (0..=2 * MAX_BATCH_COMMANDS).map(|_| batcher.write(encode(1, 0)));
+        tokio::select! {
+            _ = join_all(writes) => panic!("three entries take longer"),
+            () = sleep(COMMIT + COMMIT / 2) => assert_eq!(batcher.core.entries.lock().len(), 2),
+        }
     }
 
     #[tokio::test(start_paused = true)]
