@@ -184,6 +184,17 @@ pub const ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "Docker's jump to DOCKER-USER is missing, as after a boot",
+        apply: "iptables -D FORWARD -j DOCKER-USER
+                iptables -A DOCKER-USER -s 203.0.113.1 -j REJECT",
+        undo: "iptables -F DOCKER-USER; iptables -I FORWARD -j DOCKER-USER",
+        expected: &[
+            (InternetToMeshPort, Refused),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+        ],
+        ..ROW
+    },
+    Row {
         name: "all link-local addresses are blocked",
         apply: "iptables -A DOCKER-USER -d 169.254.0.0/16 -j DROP
                 iptables -A DOCKER-USER -s 169.254.0.0/16 -j DROP",

@@ -22,7 +22,7 @@ use crate::core::constants::{ADMITTED_ADDRESS, MESH_ADDRESS};
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
 use crate::core::problems::Problem;
-use crate::firewall::core::iptables_rules;
+use crate::firewall::core::iptables_rules::{self, MESH_COMMENT};
 use crate::firewall::core::ruleset::placeholder_range;
 use crate::links::core::interfaces::HOST_NAME;
 
@@ -34,8 +34,6 @@ pub const TABLE: &str = "ip skep_user";
 const ZONE: u16 = 0x7375;
 /// The subnet that Docker usually gives `docker_gwbridge`.
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
-/// The comment that marks [`accept_rule`].
-const COMMENT: &str = "skep-mesh";
 
 /// The address families in which the host's `DOCKER-USER` has rules. See [`has_rules`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -151,20 +149,31 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
 /// drop all packets to `docker_gwbridge` that are not for a port of Docker's.
 pub fn accept_rule(address: Ipv4Addr) -> Vec<String> {
     let matches = format!("-d {address}/32 ! -o {HOST_NAME} -m conntrack --ctstate DNAT");
-    iptables_rules::accept_rule(&matches, COMMENT)
+    iptables_rules::accept_rule(&matches, MESH_COMMENT)
 }
 
-/// A change that leaves at most one [`accept_rule`] in FORWARD.
+/// The `iptables` arguments of the rule that stands in for Docker's jump to `DOCKER-USER`. That jump is
+/// missing after a boot until dockerd runs, and after FORWARD was flushed.
+pub fn jump_rule(address: Ipv4Addr) -> Vec<String> {
+    let rule = format!(
+        "-d {address}/32 -m conntrack --ctstate DNAT -m comment --comment {MESH_COMMENT} -j DOCKER-USER"
+    );
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// A change to [`accept_rule`] and [`jump_rule`] in FORWARD. In the given order, no step leaves the accept
+/// rule without its jump.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct AcceptChange {
     /// The arguments of the rules to delete first.
     pub stale: Vec<Vec<String>>,
-    /// The rule number at which to insert the rule. It counts from 1.
-    pub insert_at: Option<usize>,
+    /// The rules to insert, each with its rule number, which counts from 1.
+    pub missing: Vec<(usize, Vec<String>)>,
 }
 
-/// Plans [`accept_rule`], given the output of `iptables -S FORWARD`. Without an `address`, removes the rule.
-pub fn plan_accept(forward: &str, address: Option<Ipv4Addr>) -> AcceptChange {
+/// Plans [`accept_rule`] and [`jump_rule`], given the output of `iptables -S FORWARD` and whether the chain
+/// `DOCKER-USER` exists. Without an `address`, removes the rules.
+pub fn plan_accept(forward: &str, has_chain: bool, address: Option<Ipv4Addr>) -> AcceptChange {
     // Some versions of iptables print the comment in quotes.
     let forward = forward.replace('"', "");
     let rules = Vec::from_iter(
@@ -172,23 +181,27 @@ pub fn plan_accept(forward: &str, address: Option<Ipv4Addr>) -> AcceptChange {
             .lines()
             .filter_map(|line| line.strip_prefix("-A FORWARD ")),
     );
-    let comment = format!("--comment {COMMENT} ");
+    let comment = format!("--comment {MESH_COMMENT} ");
     let (own, others): (Vec<&str>, Vec<&str>) =
         rules.iter().copied().partition(|rule| rule.contains(&comment));
     let jump = others.iter().rposition(|rule| rule.ends_with("-j DOCKER-USER"));
-    let desired = jump.map(|at| at + 1).zip(address);
-    if let Some((at, address)) = desired
-        && own.len() == 1
-        && rules[at] == accept_rule(address).join(" ")
-    {
+    let desired = match address {
+        Some(address) if has_chain && jump.is_none() => vec![jump_rule(address), accept_rule(address)],
+        Some(address) => vec![accept_rule(address)],
+        None => Vec::new(),
+    };
+    let lines: Vec<String> = desired.iter().map(|rule| rule.join(" ")).collect();
+    if own == lines && jump.is_none_or(|at| rules.get(at + 1) == own.first()) {
         return AcceptChange::default();
     }
     let stale = own
         .iter()
+        .rev()
         .map(|rule| Vec::from_iter(rule.split(' ').map(str::to_string)));
+    let first: usize = jump.map_or(1, |at| at + 2);
     AcceptChange {
         stale: stale.collect(),
-        insert_at: desired.map(|(at, _)| at + 1),
+        missing: (first..).zip(desired).collect(),
     }
 }
 

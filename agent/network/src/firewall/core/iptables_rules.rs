@@ -76,7 +76,10 @@ pub fn may_block(chain: Chain, listed: &str) -> bool {
 /// a policy may come from ufw, or from Docker before it was switched to nftables.
 pub fn first_filter(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
-    if forward.lines().any(|line| line.ends_with(&jump)) {
+    if forward
+        .lines()
+        .any(|line| line.ends_with(&jump) && !line.contains(MESH_COMMENT))
+    {
         return Some(Chain::DockerUser);
     }
     may_block(Chain::Forward, forward).then_some(Chain::Forward)
@@ -146,6 +149,9 @@ pub fn is_own_rule(line: &str) -> bool {
 
 /// The comment that marks our rules.
 const COMMENT: &str = "skep";
+
+/// The comment that marks the rules for clients of the routing mesh (`docker_user.rs`).
+pub(super) const MESH_COMMENT: &str = "skep-mesh";
 
 /// The comment that marks [`forwarded_rule`].
 const FORWARDED_COMMENT: &str = "skep-migrate";

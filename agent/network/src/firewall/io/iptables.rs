@@ -93,45 +93,56 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
     Ok(first_filter(&forward) == Some(Chain::DockerUser))
 }
 
-/// Finds out whether DOCKER-USER is in use and has rules of the administrator. Rules that `known` reports
-/// count as present, so that no port opens for longer than a reload of the firewall empties the chain.
+/// Finds out whether DOCKER-USER has rules of the administrator. Rules that `known` reports count as present,
+/// so that no port opens for longer than a reload of the firewall empties the chain.
 ///
 /// # Errors
 /// When iptables or nft cannot be run.
 pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, ToolError> {
-    Ok(DockerUser {
+    let found = DockerUser {
         has_ipv4_rules: known.has_ipv4_rules || has_user_rules(IPV4).await?,
         has_ipv6_rules: known.has_ipv6_rules || has_user_rules(IPV6).await?,
-    })
+    };
+    // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
+    // the chain admits.
+    if found != DockerUser::default() && nftables::has_docker_table().await? {
+        return Ok(DockerUser::default());
+    }
+    Ok(found)
 }
 
 async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
     let listed = list(tool, Chain::DockerUser).await?.unwrap_or_default();
-    if !docker_user::has_rules(&listed) {
-        return Ok(false);
-    }
-    let forward = list(tool, Chain::Forward).await?.unwrap_or_default();
-    // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
-    // the chain admits.
-    Ok(first_filter(&forward) == Some(Chain::DockerUser) && !nftables::has_docker_table().await?)
+    Ok(docker_user::has_rules(&listed))
 }
 
-/// Keeps the rule that accepts the routing mesh's packets to `address` at its position in FORWARD. Without an
-/// `address`, removes the rule.
+/// Keeps the rules that lead the routing mesh's packets to `address` through DOCKER-USER and then accept them.
+/// Without an `address`, removes the rules.
 ///
 /// # Errors
 /// When iptables refuses.
-pub(crate) async fn ensure_mesh_rule(address: Option<Ipv4Addr>) -> Result<(), ToolError> {
-    let forward = list(IPV4, Chain::Forward).await?.unwrap_or_default();
-    let change = docker_user::plan_accept(&forward, address);
+pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), ToolError> {
+    let Some(forward) = list(IPV4, Chain::Forward).await? else {
+        if address.is_none() {
+            return Ok(());
+        }
+        let message = "FORWARD may have a rule that was added with nft".to_string();
+        return Err(ToolError::Refused(
+            IPV4,
+            "list the rules for the routing mesh",
+            message,
+        ));
+    };
+    let has_chain = list(IPV4, Chain::DockerUser).await?.is_some();
+    let change = docker_user::plan_accept(&forward, has_chain, address);
     for rule in &change.stale {
-        let operation = "remove the rule that accepts clients of the routing mesh";
+        let operation = "remove a rule for clients of the routing mesh";
         run_checked(IPV4, operation, &["-D", Chain::Forward.name()], rule).await?;
     }
-    if let Some((number, address)) = change.insert_at.zip(address) {
-        let operation = "add the rule that accepts clients of the routing mesh";
-        let (number, rule) = (number.to_string(), docker_user::accept_rule(address));
-        run_checked(IPV4, operation, &["-I", Chain::Forward.name(), &number], &rule).await?;
+    for (number, rule) in &change.missing {
+        let operation = "add a rule for clients of the routing mesh";
+        let number = number.to_string();
+        run_checked(IPV4, operation, &["-I", Chain::Forward.name(), &number], rule).await?;
     }
     Ok(())
 }
@@ -149,7 +160,7 @@ pub async fn remove() -> Result<(), ToolError> {
             }
         }
     }
-    ensure_mesh_rule(None).await
+    ensure_mesh_rules(None).await
 }
 
 /// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain

@@ -139,7 +139,9 @@ async fn follow_user_rules(
     // Report the rules first, so that they apply even if the accept rule cannot be added.
     status.send_if_modified(|status| status.docker_user.replace(found) != Some(found));
     if found.has_ipv4_rules && ingress_address.is_some() {
-        iptables::ensure_mesh_rule(ingress_address).await?;
+        iptables::ensure_mesh_rules(ingress_address).await?;
+    } else if known.has_ipv4_rules && !found.has_ipv4_rules {
+        iptables::ensure_mesh_rules(None).await?;
     }
     Ok(())
 }

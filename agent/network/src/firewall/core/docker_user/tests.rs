@@ -118,8 +118,11 @@ fn accept_rule_directly_follows_the_administrators_rules() {
     let (user, docker) = ("-j DOCKER-USER", "-j DOCKER-FORWARD");
     let plan = |rules: &[&str], address: Option<Ipv4Addr>| {
         let forward = format!("-P FORWARD DROP\n-A FORWARD {}", rules.join("\n-A FORWARD "));
-        let change = plan_accept(&forward, address);
-        (change.stale.len(), change.insert_at)
+        let change = plan_accept(&forward, true, address);
+        (
+            change.stale.len(),
+            change.missing.first().map(|(number, _)| *number),
+        )
     };
     let address = Some(ADDRESS);
     assert_eq!(plan(&[user, docker], address), (0, Some(2)));
@@ -129,6 +132,29 @@ fn accept_rule_directly_follows_the_administrators_rules() {
     assert_eq!(plan(&[own, "-j ts-forward", user], address), (1, Some(3)));
     assert_eq!(plan(&[user, own, own], address), (2, Some(2)));
     assert_eq!(plan(&[user, outdated.as_str()], address), (1, Some(2)));
-    assert_eq!(plan(&[own, docker], address), (1, None));
+    assert_eq!(plan(&[own, docker], address), (1, Some(1)));
     assert_eq!(plan(&[user, own], None), (1, None));
+}
+
+#[test]
+fn own_jump_stands_in_for_dockers() {
+    let (jump, accept) = (jump_rule(ADDRESS), accept_rule(ADDRESS));
+    let empty = "-P FORWARD ACCEPT";
+    let added = plan_accept(empty, true, Some(ADDRESS));
+    assert_eq!(added.missing, [(1, jump.clone()), (2, accept.clone())]);
+    let without_chain = plan_accept(empty, false, Some(ADDRESS));
+    assert_eq!(without_chain.missing, [(1, accept.clone())]);
+
+    let own = format!("-A FORWARD {}\n-A FORWARD {}", jump.join(" "), accept.join(" "));
+    assert_eq!(plan_accept(&own, true, Some(ADDRESS)), AcceptChange::default());
+    // Only Docker's jump shows that dockerd has set the chain's policy.
+    assert_eq!(
+        iptables_rules::first_filter(&own),
+        Some(iptables_rules::Chain::Forward)
+    );
+
+    let with_docker = format!("-A FORWARD -j DOCKER-USER\n{own}");
+    let replaced = plan_accept(&with_docker, true, Some(ADDRESS));
+    assert_eq!(replaced.stale, [accept.clone(), jump]);
+    assert_eq!(replaced.missing, [(2, accept)]);
 }
