@@ -90,6 +90,18 @@ const THROUGH_VPN: &[(Probe, Outcome)] = &[
 ];
 
 pub const ROWS: &[Row] = &[
+    // This row comes first, because the agent keeps using the chain once it has found a rule there.
+    Row {
+        name: "DOCKER-USER has a rule that iptables cannot list",
+        apply: "nft add rule ip filter DOCKER-USER ct state new ip saddr 203.0.113.1 drop",
+        undo: "nft flush chain ip filter DOCKER-USER",
+        expected: &[
+            (InternetToHostPort, Dropped),
+            (InternetToMeshPort, Dropped),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+        ],
+        ..ROW
+    },
     Row {
         name: "a reload of the firewall blocks the cloud's metadata service",
         // The reload also removes Skep's rules. The first probe thus waits until the agent has restored them.

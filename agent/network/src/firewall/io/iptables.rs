@@ -20,8 +20,8 @@ use crate::firewall::core::iptables_rules::{
     may_block, plan_forward,
 };
 use crate::firewall::io::nftables;
-use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
+use crate::io::{nft, sysctl};
 
 const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
@@ -112,8 +112,27 @@ pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, Too
 }
 
 async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
-    let listed = list(tool, Chain::DockerUser).await?.unwrap_or_default();
-    Ok(docker_user::has_rules(&listed))
+    match list(tool, Chain::DockerUser).await? {
+        Some(listed) => Ok(docker_user::has_rules(&listed)),
+        None => has_unlistable_user_chain(tool).await,
+    }
+}
+
+/// Whether DOCKER-USER exists although [`list`] has failed. iptables cannot list some rules that were added
+/// with nft, and version 1.8.9 then prints the same error as for a missing chain.
+async fn has_unlistable_user_chain(tool: &'static str) -> Result<bool, ToolError> {
+    let family = if tool == IPV6 { "ip6" } else { "ip" };
+    if !nft::has_chain(family, "filter", Chain::DockerUser.name()).await? {
+        return Ok(false);
+    }
+    // iptables-legacy does not see that chain.
+    let version = match run(tool, "print its version", &["--version"], &[]).await {
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => return Ok(false),
+        result => result?,
+    };
+    let is_nft = String::from_utf8_lossy(&version.stdout).contains("nf_tables");
+    // List the chain again, because dockerd may have created it just now.
+    Ok(is_nft && list(tool, Chain::DockerUser).await?.is_none())
 }
 
 /// Keeps the rules that lead the routing mesh's packets to `address` through DOCKER-USER and then accept them.
@@ -133,7 +152,7 @@ pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), T
             message,
         ));
     };
-    let has_chain = list(IPV4, Chain::DockerUser).await?.is_some();
+    let has_chain = list(IPV4, Chain::DockerUser).await?.is_some() || has_unlistable_user_chain(IPV4).await?;
     let change = docker_user::plan_accept(&forward, has_chain, address);
     for rule in &change.stale {
         let operation = "remove a rule for clients of the routing mesh";
