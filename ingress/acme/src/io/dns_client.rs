@@ -62,7 +62,8 @@ impl DnsClient {
             return Ok(DnsClient(vec![address]));
         }
         let text = tokio::fs::read_to_string(RESOLV_CONF).await;
-        Ok(DnsClient(parse_nameservers(&text.map_err(DnsError::ResolvConf)?)))
+        let text = text.map_err(DnsError::ResolvConf)?;
+        Ok(DnsClient(parse_nameservers(&text, |_| None)))
     }
 
     /// Returns the answers that belong to the name itself, and not to the target of its CNAME.

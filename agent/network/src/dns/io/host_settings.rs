@@ -4,7 +4,9 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use nix::net::if_::if_nametoindex;
 use skep_common::{FileContext, FileError, default_if_not_found};
+use skep_dns::core::resolv_conf::parse_nameservers;
 use skep_model::DnsConfig;
 
 use crate::core::constants::{DNS_PORT, STUB_RESOLVER};
@@ -59,7 +61,7 @@ pub fn daemon_json() -> Result<String, FileError> {
 
 fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
     let text = read_or_empty(path)?;
-    Ok(skep_dns::core::resolv_conf::parse_nameservers(&text))
+    Ok(parse_nameservers(&text, |name| if_nametoindex(name).ok()))
 }
 
 fn read_or_empty(path: &'static str) -> Result<String, FileError> {
