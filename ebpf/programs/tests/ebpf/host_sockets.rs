@@ -171,6 +171,39 @@ fn udp_replies_come_from_dialed_address() {
     assert_eq!(from.ip(), own);
 }
 
+/// The nftables rule stands for the agent's chain `skep_connected_udp`.
+#[test]
+fn a_socket_that_connected_before_the_port_was_published_gets_replies() {
+    let mut lab = lab(1);
+    let own = lab.nodes[0].address;
+    let sockets = [
+        (IpAddr::V4(own), IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+        (mapped(own), IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
+    ]
+    .map(|(to, any)| {
+        let socket = udp(&lab.nodes[0].space, any);
+        let to = SocketAddr::new(to, 5355);
+        socket.connect(to).expect("connect");
+        (socket, to)
+    });
+    lab.tables.published.push(port(Protocol::Udp, 5355, 5300));
+    lab.sync();
+    let nft = format!("ip netns exec {} nft", lab.nodes[0].space.name);
+    command(&format!("{nft} add table ip t"));
+    command(&format!(
+        "{nft} add chain ip t c {{ type nat hook output priority 0; }}"
+    ));
+    command(&format!(
+        "{nft} add rule ip t c udp dport 5355 dnat to 169.254.1.1"
+    ));
+    for (socket, to) in sockets {
+        socket.send(b"send ").expect("send");
+        assert_eq!(receive(&socket), (format!("send {own}"), to));
+        socket.send_to(b"sendto ", to).expect("send");
+        assert_eq!(receive(&socket), (format!("sendto {own}"), to));
+    }
+}
+
 #[test]
 fn floating_ips_are_dialed_on_every_node() {
     let mut lab = lab(3);

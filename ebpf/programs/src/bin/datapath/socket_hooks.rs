@@ -105,6 +105,17 @@ impl Socket<'_> {
         let source = Address { words_be: source };
         !source.is_none() && source.to_v4().is_none()
     }
+
+    /// Whether the socket is connected to the IPv4 address and port that this call names.
+    #[inline(always)]
+    fn is_connected_to_destination(&self) -> bool {
+        let raw = self.0.sock_addr;
+        unsafe {
+            let socket = (*raw).__bindgen_anon_1.sk;
+            read_volatile(&raw const (*socket).dst_port) == self.port_be()
+                && read_volatile(&raw const (*socket).dst_ip4) == read_volatile(&raw const (*raw).user_ip4)
+        }
+    }
 }
 
 impl Node for Socket<'_> {
@@ -196,6 +207,17 @@ fn dial(context: &SockAddrContext, family: Family) -> i32 {
     PROCEED
 }
 
+/// Like [`dial`], but does not redirect a socket that connected before the port was published. Such a socket
+/// accepts replies only from its peer, so the node's firewall translates both directions. The kernel runs
+/// this hook for a connected socket if it is an IPv6 socket, or if the call names the destination.
+#[inline(always)]
+fn send(context: &SockAddrContext, family: Family) -> i32 {
+    if Socket(context).is_connected_to_destination() {
+        return PROCEED;
+    }
+    dial(context, family)
+}
+
 /// Reports the original destination to the process as the peer's address. The kernel does not let these hooks
 /// fail.
 #[inline(always)]
@@ -252,7 +274,7 @@ program!(
 program!(
     /// Handles `sendmsg` to IPv4 addresses, including IPv4-mapped ones. There is no `sendmsg6` program,
     /// because only connect(2) can redirect ::1 to IPv4.
-    socket_sendmsg4, sendmsg4, dial, V4
+    socket_sendmsg4, sendmsg4, send, V4
 );
 program!(socket_recvmsg4, recvmsg4, restore_peer, V4);
 program!(socket_recvmsg6, recvmsg6, restore_peer, V6);
