@@ -142,5 +142,14 @@ pub fn udp_senders_may_start_before_a_mesh_port(fixture: &Fixture) -> Result<()>
     node.docker_ok(&["rm", "-f", "first"])?;
     let second = start(node, "app", "10.0.1.11", "second", &["-p", "12201:80/udp"])?;
     senders.iter().try_for_each(|sender| sender.reach(&second))?;
-    remove_containers(fixture)
+
+    // A process of the node takes the port over.
+    remove_containers(fixture)?;
+    let (server, _) = until("the free port", DEFAULT_TIMEOUT, || bind(&host, PORT).map(Some))?;
+    let redirected = &senders.last().context("a sender")?.0;
+    until("the redirected socket's datagram", DEFAULT_TIMEOUT, || {
+        redirected.send(b"ping")?;
+        Ok(Some(server.recv(&mut [0; 16])?))
+    })?;
+    Ok(())
 }

@@ -221,6 +221,12 @@ fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
             }
         }
     }
+    // Any other port that has left the routing mesh may now belong to a process of the node.
+    let published = inputs.ports.iter().filter(|port| is_udp(**port));
+    if let Some(ports) = port_set(published.map(|port| port.number)) {
+        rules += &format!("\t\t{to_mesh} udp dport {ports} accept\n");
+    }
+    rules += &format!("\t\t{to_mesh} dnat ip to {}\n", inputs.node_address);
     format!(
         "\tchain skep_connected_udp {{
 \t\t# Runs after the rules of Docker and of a migration.
@@ -517,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_published_leaves_no_rule() {
+    fn nothing_published_leaves_only_the_rule_for_redirected_sockets() {
         let inputs = FirewallInputs {
             ports: &BTreeSet::new(),
             dedicated: Vec::new(),
@@ -530,6 +536,11 @@ mod tests {
             public_address: None,
             extra_chains: String::new(),
         };
-        assert!(!script(&inputs).contains("dnat ip"));
+        let script = script(&inputs);
+        assert_eq!(script.matches("dnat ip").count(), 1, "{script}");
+        assert!(
+            script.contains("ip daddr 169.254.1.1 dnat ip to 192.0.2.1"),
+            "{script}"
+        );
     }
 }
