@@ -207,6 +207,20 @@ pub const ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "outgoing packets are marked, and OUTPUT refuses that mark",
+        apply: "iptables -A DOCKER-USER -s 203.0.113.1 -j REJECT
+                iptables -t mangle -A OUTPUT -p tcp --dport 8080:8081 -j MARK --set-mark 7
+                iptables -A OUTPUT -m mark --mark 7 -j DROP",
+        undo: "iptables -F DOCKER-USER; iptables -t mangle -F OUTPUT
+               iptables -D OUTPUT -m mark --mark 7 -j DROP",
+        expected: &[
+            (InternetToMeshPort, Refused),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+        ],
+        ..ROW
+    },
+    Row {
         name: "all link-local addresses are blocked",
         apply: "iptables -A DOCKER-USER -d 169.254.0.0/16 -j DROP
                 iptables -A DOCKER-USER -s 169.254.0.0/16 -j DROP",

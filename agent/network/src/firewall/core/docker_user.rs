@@ -105,6 +105,7 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
     let address = ingress_address(tables.gwbridge.as_ref().map(|bridge| bridge.address));
     let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
     let without_df = ADMITTED_MARK | ADMITTED_WITHOUT_DF;
+    let copy_chains = copy_chains();
     // The rules test the zone of the reply direction, because a migration's zones have only the other one.
     format!(
         "{removal}table {TABLE} {{
@@ -123,8 +124,8 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
 \t\tiifname \"{HOST_NAME}\" ip saddr {link_local} ct status dnat ip saddr set {address}
 \t}}
 \tchain skep_admit {{
-\t\tmeta mark set {ADMITTED_MARK:#x}
-\t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x}
+\t\tmeta mark set {ADMITTED_MARK:#x} meta priority set {ADMITTED_MARK:#x}
+\t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x} meta priority set {without_df:#x}
 \t\tip daddr set ct original ip daddr dup to {ADMITTED_ADDRESS}
 \t\tdrop
 \t}}
@@ -134,12 +135,45 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
 \t\toifname \"{HOST_NAME}\" ip daddr {address} ip daddr set ct reply ip saddr
 \t\tiifname \"{HOST_NAME}\" ip saddr {address} ip saddr set ct reply ip saddr
 \t}}
-\tchain skep_copy {{
+{copy_chains}}}
+"
+    )
+}
+
+/// Returns the chains that lead the copy of an admitted packet to the data plane.
+///
+/// The copy passes the hooks `output` and `postrouting`, where the administrator's rules may change its mark.
+/// So its priority holds the mark too, and the last chain restores the mark from there.
+///
+/// After a change in `output`, the kernel routes the copy again, and so sends it to the loopback. From there,
+/// `skep_retry` sends a second copy. That one already has the administrator's mark, so it keeps its route.
+fn copy_chains() -> String {
+    /// A bit in the priority of the second copy. It prevents a loop.
+    const RETRIED: u32 = 2;
+    let [with_df, without_df] = [ADMITTED_MARK, ADMITTED_MARK | ADMITTED_WITHOUT_DF];
+    let [retried_with_df, retried_without_df] = [with_df | RETRIED, without_df | RETRIED];
+    let first = format!("{with_df:#x}, {without_df:#x}");
+    format!(
+        "\tchain skep_copy {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\t# Without its route, the copy would leave the host.
-\t\tmeta mark {{ {ADMITTED_MARK:#x}, {without_df:#x} }} oifname != \"{HOST_NAME}\" counter drop
+\t\tmeta mark {{ {first} }} oifname != \"{HOST_NAME}\" counter drop
 \t}}
-}}
+\tchain skep_retry {{
+\t\t# Runs before fragments are reassembled.
+\t\ttype filter hook prerouting priority -500; policy accept;
+\t\tiifname != \"lo\" accept
+\t\tmeta priority {with_df:#x} meta priority set {retried_with_df:#x} dup to {ADMITTED_ADDRESS} drop
+\t\tmeta priority {without_df:#x} meta priority set {retried_without_df:#x} dup to {ADMITTED_ADDRESS} drop
+\t}}
+\tchain skep_restore_mark {{
+\t\ttype filter hook postrouting priority 2000000000; policy accept;
+\t\tct state != untracked accept
+\t\toifname \"lo\" meta priority {{ {first} }} accept
+\t\toifname != \"{HOST_NAME}\" meta priority {{ {first}, {retried_with_df:#x}, {retried_without_df:#x} }} counter drop
+\t\tmeta priority {{ {with_df:#x}, {retried_with_df:#x} }} meta mark set {with_df:#x}
+\t\tmeta priority {{ {without_df:#x}, {retried_without_df:#x} }} meta mark set {without_df:#x}
+\t}}
 "
     )
 }

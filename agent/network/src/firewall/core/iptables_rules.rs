@@ -4,8 +4,6 @@
 //! The rules for forwarded packets override only the host's default, never a rule of the administrator. So
 //! they are not in DOCKER-USER, where every appended rule would come after them.
 
-use skep_ebpf_loader::{ADMITTED_MARK, ADMITTED_WITHOUT_DF};
-
 use crate::core::constants::RESOLVER;
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 use crate::port_forwarding::core::host::MARK_ACCEPTED;
@@ -51,10 +49,7 @@ impl Chain {
             Chain::Output => vec![
                 accept_rule(&format!("-o {HOST_NAME} -d 169.254.0.0/16"), COMMENT),
                 accept_rule(
-                    &format!(
-                        "-o {HOST_NAME} -m mark --mark {ADMITTED_MARK:#x}/{:#x}",
-                        !ADMITTED_WITHOUT_DF
-                    ),
+                    &format!("-o {HOST_NAME} -m conntrack --ctstate UNTRACKED"),
                     COMMENT,
                 ),
             ],
