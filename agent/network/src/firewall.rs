@@ -3,3 +3,5 @@
 
 pub(crate) mod core;
 pub mod io;
+
+pub use self::core::docker_user::TABLE as MESH_FILTER_TABLE;

@@ -4,13 +4,16 @@
 
 use std::collections::BTreeMap;
 
+use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_network::links::core::interfaces::HOST_NAME;
+
 /// The first packet of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Packet<'a> {
     /// `tcp` or `udp`.
     pub protocol: &'a str,
     pub port: u16,
-    /// Input interface.
+    /// Input interface. Empty for the copy that the firewall returns to the routing mesh.
     pub from: &'a str,
     /// Output interface. `None` if the packet is for this host.
     pub to: Option<&'a str>,
@@ -18,7 +21,25 @@ pub struct Packet<'a> {
 
 impl Packet<'_> {
     pub fn hook(&self) -> &'static str {
-        if self.to.is_some() { "forward" } else { "input" }
+        match self.to {
+            None => "input",
+            Some(HOST_NAME) if self.from.is_empty() => "output",
+            Some(_) => "forward",
+        }
+    }
+
+    /// The packet's conntrack state, as nft names it.
+    pub fn state(&self) -> &'static str {
+        if self.hook() == "output" {
+            "untracked"
+        } else {
+            "new"
+        }
+    }
+
+    /// Whether the destination was translated, which is true for clients of the routing mesh.
+    pub fn is_dnat(&self) -> bool {
+        self.to == Some(GATEWAY_BRIDGE)
     }
 }
 
@@ -73,7 +94,7 @@ pub struct Rule {
 
 #[derive(Clone, Debug, Default)]
 pub struct Chain {
-    /// The chain's hook, `input` or `forward`. `None` if packets do not enter the table at this chain.
+    /// The chain's hook, such as `input`. `None` if packets do not enter the table at this chain.
     pub hook: Option<String>,
     /// The text that shows the chain's policy to the user. `None` unless the policy is to drop.
     pub drop_policy: Option<String>,

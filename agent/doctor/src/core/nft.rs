@@ -137,9 +137,8 @@ fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         (Some("oifname" | "oif"), _, _) => interface(packet.to),
         (Some("l4proto"), _, _) => RuleMatch::from_bool(right == packet.protocol),
         (Some("nfproto"), _, _) => RuleMatch::from_bool(right == "ipv4"),
-        (_, Some("state"), _) => RuleMatch::from_bool(right == "new"),
-        // `ct status` never matches, because the simulated packet has not been NATed.
-        (_, Some("status"), _) => RuleMatch::No,
+        (_, Some("state"), _) => RuleMatch::from_bool(right == packet.state()),
+        (_, Some("status"), _) => RuleMatch::from_bool(packet.is_dnat() && right == "dnat"),
         (_, _, Some("dport")) => match_port(right, packet.port),
         _ => RuleMatch::Maybe,
     }
