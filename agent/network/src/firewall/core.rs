@@ -4,6 +4,7 @@ pub(crate) mod conntrack;
 pub(crate) mod docker_user;
 pub(crate) mod iptables_rules;
 pub(crate) mod nft_events;
+pub(crate) mod nft_listing;
 pub(crate) mod notrack;
 pub(crate) mod ruleset;
 pub(crate) mod samples;

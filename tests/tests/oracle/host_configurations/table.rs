@@ -103,6 +103,23 @@ pub const ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "FORWARD has a rule that iptables cannot list, and loses Skep's rules",
+        apply: r#"iptables -A DOCKER-USER -s 203.0.113.1 -p tcp --syn -j REJECT
+                own=$(iptables -S FORWARD | sed -n '/skep/s/^-A/-D/p')
+                nft insert rule ip filter FORWARD oifname wt0 ct state established,related accept
+                printf '*filter\n%s\nCOMMIT\n' "$own" | iptables-restore --noflush"#,
+        undo: "iptables -F DOCKER-USER
+               handle=$(nft -a list chain ip filter FORWARD | sed -n '/wt0/s/.*handle //p')
+               nft delete rule ip filter FORWARD handle $handle",
+        expected: &[
+            (TaskToInternet, SeenAs("192.168.50.1")),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+            (InternetToMeshPort, Refused),
+        ],
+        ..ROW
+    },
+    Row {
         name: "a reload of the firewall blocks the cloud's metadata service",
         // The reload also removes Skep's rules. The first probe thus waits until the agent has restored them.
         apply: "iptables-save -t filter | grep -v -e skep -e '-A DOCKER-USER' |

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::process::Output;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -19,9 +20,10 @@ use crate::firewall::core::iptables_rules::{
     Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
     may_block, plan_forward,
 };
+use crate::firewall::core::nft_listing;
 use crate::firewall::io::nftables;
+use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
-use crate::io::{nft, sysctl};
 
 const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
@@ -112,27 +114,8 @@ pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, Too
 }
 
 async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
-    match list(tool, Chain::DockerUser).await? {
-        Some(listed) => Ok(docker_user::has_rules(&listed)),
-        None => has_unlistable_user_chain(tool).await,
-    }
-}
-
-/// Whether DOCKER-USER exists although [`list`] has failed. iptables cannot list some rules that were added
-/// with nft, and version 1.8.9 then prints the same error as for a missing chain.
-async fn has_unlistable_user_chain(tool: &'static str) -> Result<bool, ToolError> {
-    let family = if tool == IPV6 { "ip6" } else { "ip" };
-    if !nft::has_chain(family, "filter", Chain::DockerUser.name()).await? {
-        return Ok(false);
-    }
-    // iptables-legacy does not see that chain.
-    let version = match run(tool, "print its version", &["--version"], &[]).await {
-        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => return Ok(false),
-        result => result?,
-    };
-    let is_nft = String::from_utf8_lossy(&version.stdout).contains("nf_tables");
-    // List the chain again, because dockerd may have created it just now.
-    Ok(is_nft && list(tool, Chain::DockerUser).await?.is_none())
+    let listed = list(tool, Chain::DockerUser).await?;
+    Ok(listed.is_some_and(|rules| docker_user::has_rules(&rules)))
 }
 
 /// Keeps the rules that lead the routing mesh's packets to `address` through DOCKER-USER and then accept them.
@@ -145,14 +128,14 @@ pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), T
         if address.is_none() {
             return Ok(());
         }
-        let message = "FORWARD may have a rule that was added with nft".to_string();
+        let message = "neither iptables nor nft can list FORWARD".to_string();
         return Err(ToolError::Refused(
             IPV4,
             "list the rules for the routing mesh",
             message,
         ));
     };
-    let has_chain = list(IPV4, Chain::DockerUser).await?.is_some() || has_unlistable_user_chain(IPV4).await?;
+    let has_chain = list(IPV4, Chain::DockerUser).await?.is_some();
     let change = docker_user::plan_accept(&forward, has_chain, address);
     for rule in &change.stale {
         let operation = "remove a rule for clients of the routing mesh";
@@ -173,8 +156,8 @@ pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), T
 pub async fn remove() -> Result<(), ToolError> {
     for tool in [IPV4, IPV6] {
         for chain in [Chain::Forward, Chain::Input, Chain::Output] {
-            let listed = list(tool, chain).await?;
-            if listed.is_some_and(|rules| count_own_rules(&rules) > 0) {
+            // The listing may come from nft, and then does not identify the rules in INPUT and OUTPUT.
+            if list(tool, chain).await?.is_some() {
                 remove_from(tool, chain).await?;
             }
         }
@@ -227,10 +210,33 @@ async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolEr
         Ok(output) if output.status.success() => {
             Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
         }
-        Ok(_) => Ok(None),
+        Ok(_) => list_with_nft(tool, chain).await,
         Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Lists a chain that iptables has failed to list. Returns `None` if the chain or nft is missing. The error
+/// of iptables 1.8.9 does not tell a missing chain from one with a rule that was added with nft.
+async fn list_with_nft(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+    let family = if tool == IPV6 { "ip6" } else { "ip" };
+    let mut command = Command::new("nft");
+    command.args(["--json", "list", "chain", family, "filter", chain.name()]);
+    let output = match execute("nft", "list a chain", command).await {
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
+        result => result?,
+    };
+    if !output.status.success() {
+        return Ok(None);
+    }
+    // iptables-legacy cannot change that chain.
+    let version = run(tool, "print its version", &["--version"], &[]).await?;
+    if !String::from_utf8_lossy(&version.stdout).contains("nf_tables") {
+        return Ok(None);
+    }
+    let listing: Value =
+        serde_json::from_slice(&output.stdout).map_err(|error| ToolError::Read("nft", error))?;
+    Ok(Some(nft_listing::to_iptables(chain, &listing)))
 }
 
 async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
@@ -280,7 +286,16 @@ async fn run(
     rule: &[String],
 ) -> Result<Output, ToolError> {
     let mut command = Command::new(tool);
-    command.arg("--wait").args(head).args(rule).kill_on_drop(true);
+    command.arg("--wait").args(head).args(rule);
+    execute(tool, operation, command).await
+}
+
+async fn execute(
+    tool: &'static str,
+    operation: &'static str,
+    mut command: Command,
+) -> Result<Output, ToolError> {
+    command.kill_on_drop(true);
     let output = timeout(COMMAND_TIMEOUT, command.output())
         .await
         .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
