@@ -1,5 +1,6 @@
 //! Builds the text of the rules, and recognizes the events that report their removal.
 
+pub(crate) mod bans;
 pub(crate) mod conntrack;
 pub(crate) mod docker_user;
 pub(crate) mod iptables_rules;

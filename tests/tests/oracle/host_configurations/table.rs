@@ -89,6 +89,13 @@ const THROUGH_VPN: &[(Probe, Outcome)] = &[
     (NodeToMeshPort, SeenAs("192.168.50.1")),
 ];
 
+/// The outcomes on a host that bans the internet's client.
+const BANNED: &[(Probe, Outcome)] = &[
+    (InternetToHostPort, Dropped),
+    (InternetToMeshPort, Dropped),
+    (LanToMeshPort, SeenAs("192.168.50.250")),
+];
+
 pub const ROWS: &[Row] = &[
     // This row comes first, because the agent keeps using the chain once it has found a rule there.
     Row {
@@ -309,6 +316,23 @@ pub const ROWS: &[Row] = &[
             (TaskToInternet, SeenAs("192.168.50.1")),
             (TaskToOtherNodesTask, Dropped),
         ],
+        ..ROW
+    },
+    // These rows restart the agent, so that it forgets the rules of earlier rows.
+    Row {
+        name: "a blocklist in the table raw",
+        apply: "iptables -t raw -I PREROUTING -s 203.0.113.1 -j DROP",
+        undo: "iptables -t raw -D PREROUTING -s 203.0.113.1 -j DROP",
+        agent_options: &["--fast-path", "true"],
+        expected: BANNED,
+        ..ROW
+    },
+    Row {
+        name: "fail2ban bans a client in FORWARD",
+        apply: "iptables -N f2b; iptables -A f2b -s 203.0.113.1 -j DROP; iptables -I FORWARD -p tcp -j f2b",
+        undo: "iptables -D FORWARD -p tcp -j f2b; iptables -F f2b; iptables -X f2b",
+        agent_options: &["--fast-path", "true"],
+        expected: BANNED,
         ..ROW
     },
 ];

@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::core::tool_output::first_error;
+use crate::firewall::core::bans;
 use crate::firewall::core::docker_user::{self, DockerUser};
 use crate::firewall::core::iptables_rules::{
     Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
@@ -95,14 +96,14 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
     Ok(first_filter(&forward) == Some(Chain::DockerUser))
 }
 
-/// Finds out whether DOCKER-USER has rules of the administrator. Rules that `known` reports count as present,
-/// so that no port opens for longer than a reload of the firewall empties the chain.
+/// Finds out whether the administrator has rules in DOCKER-USER, or IPv4 bans before it. Rules that `known`
+/// reports count as present, so that no port opens for longer than a reload of the firewall removes them.
 ///
 /// # Errors
 /// When iptables or nft cannot be run.
 pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, ToolError> {
     let found = DockerUser {
-        has_ipv4_rules: known.has_ipv4_rules || has_user_rules(IPV4).await?,
+        has_ipv4_rules: known.has_ipv4_rules || has_user_rules(IPV4).await? || has_bans().await,
         has_ipv6_rules: known.has_ipv6_rules || has_user_rules(IPV6).await?,
     };
     // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
@@ -111,6 +112,18 @@ pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, Too
         return Ok(DockerUser::default());
     }
     Ok(found)
+}
+
+/// A failure is not an error here, because it would keep the rules in DOCKER-USER from being handled.
+/// `iptables-save` may fail at any rule that was added with nft, and `skep doctor` reports that.
+async fn has_bans() -> bool {
+    match skep_host::io::firewall::run("iptables-save", &[]).await {
+        Ok(saved) => saved.is_some_and(|saved| bans::has_bans(&saved)),
+        Err(error) => {
+            tracing::debug!("cannot search the firewall for bans: {error:#}");
+            false
+        }
+    }
 }
 
 async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {

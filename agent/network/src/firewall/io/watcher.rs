@@ -134,7 +134,9 @@ async fn follow_user_rules(
 ) -> Result<(), ToolError> {
     let found = iptables::find_user_rules(known).await?;
     if found.has_ipv4_rules && !known.has_ipv4_rules {
-        tracing::info!("DOCKER-USER has rules, so new connections to the routing mesh pass the firewall");
+        tracing::info!(
+            "the host has bans or rules in DOCKER-USER, so new connections to the routing mesh pass the firewall"
+        );
     }
     // Report the rules first, so that they apply even if the accept rule cannot be added.
     status.send_if_modified(|status| status.docker_user.replace(found) != Some(found));
