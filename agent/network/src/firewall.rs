@@ -1,7 +1,7 @@
 //! The node's nftables table `skep`, and Skep's rules in the firewalls of other programs. Bans, DNS rate
 //! limits and port forwarding have their own tables, in their own features.
 
-pub(crate) mod core;
+pub mod core;
 pub mod io;
 
 pub use self::core::docker_user::TABLE as MESH_FILTER_TABLE;

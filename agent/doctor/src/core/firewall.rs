@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
+use skep_network::firewall::core::gwbridge_rules;
 use skep_network::links::core::interfaces::HOST_NAME;
 
 use super::firewall_remedy::{Frontend, open_ports};
@@ -26,6 +27,8 @@ pub struct Facts {
     /// The output of `iptables-save`, first for the iptables variant in use (legacy or nft). The other
     /// variant's output follows if it has rules.
     pub saved: Vec<String>,
+    /// The output of `iptables-save -t nat`.
+    pub nat: String,
     /// What `nft --json list ruleset` prints.
     pub ruleset: Value,
     /// The interface that faces the other nodes.
@@ -195,26 +198,22 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain sees only
-/// the first packet of a TCP connection. All other packets of tasks pass Skep's own interfaces.
+/// Warns about `DOCKER-USER` and SNAT rules that match less than in Swarm. In the routing mesh, the chain
+/// sees only the first packet of a TCP connection. All other packets of tasks pass Skep's own interfaces.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["-m connlimit ", "-m connbytes ", "-m string "];
     let saved = facts.saved.iter();
-    let rules = Vec::from_iter(saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER)));
-    let is_adapted = rules.iter().any(|rule| rule.contains(" skep+ "));
-    let matches_less = |rule: &&str| {
-        let names_bridge = rule.contains(" docker_gwbridge ") && !is_adapted;
-        names_bridge || NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))
-    };
-    let found = Vec::from_iter(rules.iter().copied().filter(matches_less));
+    let rules = saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER));
+    let mut found = gwbridge_rules::find_unadapted(&facts.saved, &facts.nat);
+    found.extend(rules.filter(|rule| NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))));
     if found.is_empty() {
         return None;
     }
     let text = format!(
-        "these rules in {DOCKER_USER} match fewer packets than in Swarm: {}",
+        "these iptables rules match fewer packets than in Swarm: {}",
         found.join("; ")
     );
-    let remedy = "where a rule names docker_gwbridge, add one that names skep+. Rules that count or read connections apply only to ports with mode=host";
+    let remedy = "where a rule names docker_gwbridge or its subnet, add one that names skep+ or the overlay's subnet. Rules that count or read connections apply only to ports with mode=host";
     Some(Finding::warning("docker-user", text, remedy))
 }
 
@@ -238,6 +237,7 @@ mod tests {
         Facts {
             read_errors: Vec::new(),
             saved: vec![saved.to_string()],
+            nat: "-A POSTROUTING -s 172.18.0.0/16 ! -o docker_gwbridge -j MASQUERADE".to_string(),
             ruleset,
             uplink: "eth0".to_string(),
             ports: vec![("tcp", 2377), ("udp", 4789), ("udp", 7946)],
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(named(&["-i eth0 -p tcp -m tcp --dport 5432 -j DROP"]), None);
         let limit = "-p tcp -m connlimit --connlimit-above 2 -j REJECT";
         let bridge = "-i docker_gwbridge -j DROP";
-        for rule in [limit, bridge] {
+        for rule in [limit, bridge, "-s 172.16.0.0/12 -d 169.254.169.254/32 -j REJECT"] {
             assert!(named(&[rule]).is_some_and(|text| text.ends_with(rule)), "{rule}");
         }
         assert_eq!(named(&[bridge, "-i skep+ -j DROP"]), None);

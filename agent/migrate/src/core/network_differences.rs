@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
+use skep_network::firewall::core::gwbridge_rules;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 use super::firewall::host::HostRules;
@@ -101,26 +102,8 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
 
 fn host_differences(host: &HostRules) -> Vec<String> {
     let subnets = gwbridge_subnets(&host.v4.routes);
-    let filters = host.v4.filters.iter().flat_map(|saved| saved.lines());
-    let mut forwarding: Vec<&str> = filters
-        .filter(|rule| rule.starts_with("-A DOCKER-USER "))
-        .collect();
-    // An exception matters only if another rule may block.
-    if forwarding
-        .iter()
-        .all(|rule| rule.ends_with("-j ACCEPT") || rule.ends_with("-j RETURN"))
-    {
-        forwarding.clear();
-    }
-    let nat = host
-        .nat
-        .lines()
-        .filter(|rule| rule.starts_with("-A POSTROUTING ") && rule.contains("-j SNAT"));
-    let rules = forwarding
+    let mut notes: Vec<String> = gwbridge_rules::find(&host.v4.filters, &host.nat, &subnets)
         .into_iter()
-        .chain(nat)
-        .filter(|rule| names_gwbridge(rule, &subnets));
-    let mut notes: Vec<String> = rules
         .map(|rule| format!("tasks will use interfaces skep+ and overlay addresses instead of {GATEWAY_BRIDGE}, so adapt this rule: {rule}"))
         .collect();
     for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
@@ -146,20 +129,6 @@ fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
         .filter_map(subnet)
         .filter(|subnet| !subnet.addr().is_multicast())
         .collect()
-}
-
-/// Whether the rule selects packets by `docker_gwbridge` or by its addresses.
-fn names_gwbridge(rule: &str, subnets: &[IpNet]) -> bool {
-    let words: Vec<&str> = rule.split_whitespace().collect();
-    words.windows(2).any(|words| match *words {
-        ["-i" | "-o", interface] => interface == GATEWAY_BRIDGE,
-        ["-s" | "-d", network] => network.parse().is_ok_and(|network: IpNet| {
-            subnets
-                .iter()
-                .any(|subnet| subnet.contains(&network) || network.contains(subnet))
-        }),
-        _ => false,
-    })
 }
 
 #[cfg(test)]

@@ -157,6 +157,13 @@ pub const ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "a rule names the subnets of Docker's bridges",
+        apply: "iptables -A DOCKER-USER -s 172.16.0.0/12 -d 169.254.169.254 -j REJECT",
+        expected: &[(TaskToMetadata, Refused)],
+        differences: &[(TaskToMetadata, SeenAs("192.168.50.1"))],
+        ..ROW
+    },
+    Row {
         name: "a rule closes everything behind docker_gwbridge",
         apply: "iptables -A DOCKER-USER -i eth0 -o docker_gwbridge -s 203.0.113.1 -j DROP",
         expected: &[
