@@ -28,6 +28,7 @@ use crate::driver::io::{bridge_classifier, ipv6_default_route, socket as driver_
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
 use crate::firewall::io::conntrack::Conntrack;
+use crate::firewall::io::input_filter::InputFilter;
 use crate::firewall::io::watcher;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
@@ -131,6 +132,7 @@ pub async fn start(
         ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
         egress_ipv6: EgressIpv6::default(),
         ipv6_servers: Ipv6Servers::default(),
+        input_filter: InputFilter::default(),
         ban_maps: BanMaps::default(),
         ban_table: BanTable::default(),
         resolvers: Resolvers::new(dns.handle()),

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use skep_tests::{client, swarm};
 
 use crate::checks::{egress, responses, skep_test_network};
-use crate::fixture::{Fixture, MESH_PORT, TIMEOUT, eventually, sh, words};
+use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, TIMEOUT, eventually, sh, words};
 use crate::nat::second_manager;
 
 const HAS_ADVERTISED_ROUTE: &str = "ip -6 route show default | grep 'proto ra'";
@@ -36,7 +36,27 @@ pub fn checks(fixture: &Fixture) -> Result<()> {
     other_node_is_reachable(fixture)?;
     skep_test_network(fixture)?;
     second_manager(fixture)?;
-    only_public_addresses_are_reported(fixture)
+    only_public_addresses_are_reported(fixture)?;
+    input_rules_close_host_ports(fixture)
+}
+
+/// Uses node 2, because the node keeps the proxy afterwards, and later checks need node 1 without it.
+fn input_rules_close_host_ports(fixture: &Fixture) -> Result<()> {
+    let node = fixture.cluster.node(2);
+    let url = format!("http://[2001:db8:50::2]:{HOST_PORT}/");
+    let get = || fixture.cluster.client.testbox(&["get", &url]);
+    eventually("the client's address", || {
+        responses(&get()?, 1, Some("2001:db8:50::250"))
+    })?;
+    let rule = format!("INPUT -p tcp --dport {HOST_PORT} -j REJECT --reject-with tcp-reset");
+    sh(&*node.space()?, &format!("ip6tables -w -A {rule}"))?;
+    eventually("the refusal", || {
+        let replies = client::replies(&get()?)?;
+        ensure!(replies[0].error == "refused", "{replies:?}");
+        Ok(())
+    })?;
+    sh(&*node.space()?, &format!("ip6tables -w -D {rule}"))?;
+    eventually("the proxy", || responses(&get()?, 1, None))
 }
 
 fn egress_from_overlays(fixture: &Fixture) -> Result<()> {

@@ -4,6 +4,7 @@ pub(crate) mod bans;
 pub(crate) mod conntrack;
 pub(crate) mod docker_user;
 pub mod gwbridge_rules;
+pub(crate) mod input_filter;
 pub(crate) mod iptables_rules;
 pub(crate) mod nft_events;
 pub(crate) mod nft_listing;

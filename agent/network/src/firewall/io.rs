@@ -3,6 +3,7 @@
 
 pub(crate) mod conntrack;
 pub(crate) mod firewalld;
+pub(crate) mod input_filter;
 pub mod iptables;
 pub(crate) mod nft_events;
 pub mod nftables;

@@ -27,6 +27,25 @@ pub(crate) async fn has_chain(family: &str, table: &str, chain: &str) -> Result<
     is_accepted("check for Skep's table", &arguments, "").await
 }
 
+/// Returns the output of `nft list` with these arguments.
+///
+/// # Errors
+/// When nft is missing, or the object does not exist.
+pub(crate) async fn list(arguments: &[&str]) -> Result<String, ToolError> {
+    let operation = "list the host's rules";
+    let mut nft = Command::new("nft");
+    nft.arg("list").args(arguments).kill_on_drop(true);
+    let output = timeout(COMMAND_TIMEOUT, nft.output())
+        .await
+        .map_err(|_| ToolError::TimedOut("nft", operation, COMMAND_TIMEOUT))?
+        .map_err(|source| ToolError::Run("nft", operation, source))?;
+    if !output.status.success() {
+        let message = first_error(&String::from_utf8_lossy(&output.stderr));
+        return Err(ToolError::Refused("nft", operation, message));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Runs a script in the network namespace of a container.
 ///
 /// # Errors

@@ -212,6 +212,15 @@ pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
     Ok(())
 }
 
+/// Whether the IPv6 chain INPUT may block packets.
+///
+/// # Errors
+/// When ip6tables cannot be run.
+pub(crate) async fn may_block_ipv6_input() -> Result<bool, ToolError> {
+    let listed = list(IPV6, Chain::Input).await?;
+    Ok(listed.is_some_and(|rules| may_block(Chain::Input, &rules)))
+}
+
 fn count_own_rules(rules: &str) -> usize {
     rules.lines().filter(|line| is_own_rule(line)).count()
 }

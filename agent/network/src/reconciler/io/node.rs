@@ -12,6 +12,7 @@ use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
 use crate::dns::io::zone_server::ZoneServer;
 use crate::firewall::io::conntrack::Conntrack;
+use crate::firewall::io::input_filter::InputFilter;
 use crate::host_ports::io::ipv6_servers::Ipv6Servers;
 use crate::io::nft_table::NftTable;
 use crate::links::io::node_interfaces::NodeInterfaces;
@@ -48,6 +49,7 @@ pub struct Features {
     pub ingress_ipv6: IngressIpv6,
     pub egress_ipv6: EgressIpv6,
     pub ipv6_servers: Ipv6Servers,
+    pub input_filter: InputFilter,
     pub ban_maps: BanMaps,
     pub ban_table: BanTable,
     pub resolvers: Resolvers,

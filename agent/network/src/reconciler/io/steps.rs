@@ -397,7 +397,8 @@ impl NetworkReconciler {
         let tables = values.tables.read(run);
         let locals = values.endpoints.read(run);
         let routed_ipv6 = values.routed_ipv6.read(run);
-        let ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
         let inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
