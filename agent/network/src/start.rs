@@ -106,6 +106,7 @@ pub async fn start(
         interfaces.mtu(),
         watcher::initial_user_rules().await,
     );
+    let lost_ports = driver.lost_ports().await;
     let mut startup = Startup {
         config: config.clone(),
         driver: driver.clone(),
@@ -138,7 +139,7 @@ pub async fn start(
         resolvers: Resolvers::new(dns.handle()),
         zones: ZoneServer::new(config.identity.clone(), nft_ended.clone()),
         firewall: NftTable::new("replace table skep", nft_ended),
-        conntrack: Conntrack::default(),
+        conntrack: Conntrack::new(&lost_ports),
     };
     let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;
     let flow_monitor = FlowMonitor::new(

@@ -4,7 +4,7 @@
 //!
 //! The data plane learns of new and removed endpoints from [`Driver::connected_endpoints`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -100,6 +100,8 @@ pub(super) struct Shared {
     data_plane: watch::Sender<Option<DataPlaneHandle>>,
     /// The reason why the data plane cannot start for now, if one is known.
     startup_error: watch::Sender<Option<String>>,
+    /// The host ports in the records of the previous agent process, each with its endpoint's address.
+    inherited_ports: Vec<(Ipv4Addr, PortRecord)>,
 }
 
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl Driver {
             endpoint.joined.take_if(|joined| joined.ifindex.is_none());
         }
         let local_networks = watch::Sender::new(Arc::new(records.local_network_ids()));
+        let inherited_ports = Vec::from_iter(records.host_ports());
         let aliases = watch::Sender::default();
         let state = Mutex::new(State {
             records,
@@ -159,6 +162,7 @@ impl Driver {
             aliases,
             data_plane: watch::Sender::default(),
             startup_error: watch::Sender::default(),
+            inherited_ports,
         };
         let driver = Self {
             shared: Arc::new(shared),
@@ -185,6 +189,14 @@ impl Driver {
     pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
         let state = &mut *self.shared.state.lock().await;
         state.ports.restore(state.records.host_ports(), snapshot)
+    }
+
+    /// Returns the host ports that the previous agent process had, and that no longer exist.
+    pub(crate) async fn lost_ports(&self) -> Vec<(Ipv4Addr, PortRecord)> {
+        let state = self.shared.state.lock().await;
+        let current = BTreeSet::from_iter(state.records.host_ports());
+        let inherited = self.shared.inherited_ports.iter().copied();
+        inherited.filter(|port| !current.contains(port)).collect()
     }
 
     pub fn set_aliases(&self, aliases: Aliases) {

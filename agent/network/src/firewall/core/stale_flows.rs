@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, Tables};
 
 use crate::core::constants::{MESH_ADDRESS, RESOLVER};
-use crate::core::ports::Port;
+use crate::core::ports::{Port, PortRecord};
 use crate::firewall::core::conntrack::Tuple;
 use crate::firewall::core::ruleset::{FirewallInputs, alias_of};
 use crate::host_ports::core::ipv6::Ipv6Forward;
@@ -70,6 +70,20 @@ pub fn ipv6_host_translations(forwards: &[Ipv6Forward]) -> impl Iterator<Item = 
             address: forward.record.host_ip,
             target: SocketAddr::new(forward.target.into(), forward.record.container_port),
         })
+}
+
+/// Lists translations that stand for removed UDP host ports, each given with its endpoint's address. The
+/// targets need not be exact, because a [`Change`] uses only the address and port of a removed translation.
+pub fn lost_translations(ports: &[(Ipv4Addr, PortRecord)]) -> BTreeSet<Translation> {
+    let ports = ports.iter();
+    ports
+        .filter(|(_, record)| record.port().protocol == Protocol::Udp)
+        .map(|(endpoint, record)| Translation {
+            port: record.host_port,
+            address: record.host_ip,
+            target: SocketAddr::new(IpAddr::V4(*endpoint), record.container_port),
+        })
+        .collect()
 }
 
 /// Lists the translations of UDP ports in the routing mesh for the IPv6 connections of containers.
@@ -172,6 +186,27 @@ mod tests {
             address: published.ip(),
             target: target.parse().unwrap(),
         }
+    }
+
+    #[test]
+    fn entries_of_a_lost_udp_port_are_stale_whatever_their_target() {
+        let lost = |protocol: Protocol, host_port: u16| {
+            let record = PortRecord {
+                protocol: protocol.number(),
+                host_ip: Ipv4Addr::UNSPECIFIED.into(),
+                host_port,
+                container_port: 80,
+            };
+            (Ipv4Addr::new(10, 0, 1, 10), record)
+        };
+        let previous = lost_translations(&[lost(Protocol::Udp, 514), lost(Protocol::Tcp, 515)]);
+        let current = BTreeSet::new();
+        let change = Change::new(&previous, &current, &Tables::default());
+        let misleads =
+            |dialed: &str, target: &str| change.misleads(dialed.parse().unwrap(), target.parse().unwrap());
+        assert!(misleads("192.0.2.1:514", "10.0.1.10:80"));
+        assert!(misleads("127.0.0.1:514", "172.18.255.1:80"));
+        assert!(!misleads("192.0.2.1:515", "172.17.0.2:80"));
     }
 
     #[test]

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use skep_common::blocking::in_place;
 use skep_ebpf_loader::Tables;
 
+use crate::core::ports::PortRecord;
 use crate::core::problems::Problems;
 use crate::firewall::core::conntrack::{Entry, list_requests, read_response};
-use crate::firewall::core::stale_flows::{Change, Translation, senders};
+use crate::firewall::core::stale_flows::{Change, Translation, lost_translations, senders};
 use crate::io::netlink_socket::{self, exchange};
 
 #[derive(Debug, Default)]
@@ -19,12 +20,22 @@ pub struct Conntrack {
     checked: BTreeSet<Translation>,
     /// The [`senders`] at that time.
     senders: BTreeSet<IpAddr>,
+    /// Other translations that may have left entries.
+    unchecked: BTreeSet<Translation>,
 }
 
 impl Conntrack {
+    /// `lost_ports` are the host ports that went away while no agent ran, each with its endpoint's address.
+    pub fn new(lost_ports: &[(Ipv4Addr, PortRecord)]) -> Self {
+        Self {
+            unchecked: lost_translations(lost_ports),
+            ..Self::default()
+        }
+    }
+
     /// Records that the firewall's rules were missing. Flows that began meanwhile are not translated.
     pub fn invalidate(&mut self) {
-        self.checked.clear();
+        self.unchecked.append(&mut self.checked);
     }
 
     /// Deletes the stale entries if the translations have changed, or one of the [`senders`] is removed.
@@ -32,11 +43,12 @@ impl Conntrack {
     pub fn sync(&mut self, current: BTreeSet<Translation>, tables: &Tables, problems: &mut Problems) {
         let senders = senders(tables);
         let removed = &self.senders - &senders;
-        if current == self.checked && removed.is_empty() {
+        if current == self.checked && removed.is_empty() && self.unchecked.is_empty() {
             self.senders = senders;
             return;
         }
-        let change = Change::new(&self.checked, &current, tables);
+        let previous = &(&self.unchecked - &current) | &self.checked;
+        let change = Change::new(&previous, &current, tables);
         let deleted = in_place(|| {
             delete_stale(|entry| {
                 removed.contains(&entry.original.source.ip()) || change.is_stale(entry.original, entry.reply)
@@ -45,6 +57,7 @@ impl Conntrack {
         match deleted {
             Ok(()) => {
                 self.checked = current;
+                self.unchecked.clear();
                 self.senders = senders;
             }
             Err(error) => problems.extend([format!(
