@@ -46,6 +46,10 @@ impl Sources {
         let existing = self.0.get_mut(&sender);
         match (advertised.filter(|advertised| *advertised != address), existing) {
             (None, None) => {}
+            // The peer has moved to this address, and now advertises it.
+            (None, Some(existing)) if existing.address == address => {
+                self.0.remove(&sender);
+            }
             (None, Some(existing)) => existing.advertised_at = Some(now),
             (Some(_), Some(existing)) => (existing.address, existing.at) = (address, now),
             (Some(_), None) => {
@@ -83,6 +87,16 @@ impl Sources {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peer_that_advertises_its_new_address_has_no_fault() {
+        let [old, new] = [1, 9].map(|last| IpAddr::from([192, 0, 2, last]));
+        let now = Duration::from_secs(1);
+        let mut sources = Sources::default();
+        sources.record(2, new, Some(old), now);
+        sources.record(2, new, Some(new), now);
+        assert!(sources.path_faults(BTreeMap::new(), now).is_empty());
+    }
 
     #[test]
     fn reports_changed_source_while_it_persists() {

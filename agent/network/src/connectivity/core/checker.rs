@@ -25,6 +25,9 @@ const NEW_NODE_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// network fault: the node's agent may be restarting, or its host may be dead. The managers need 15 s to
 /// notice a dead host.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long to wait before reporting NAT when an established node sends from another address. The node's
+/// address may have changed, and this node learns that from the managers.
+const ADDRESS_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first test of an encrypted path waits this long, so that the two nodes can learn each other's keys.
 const KEY_EXCHANGE_DELAY: Duration = Duration::from_secs(5);
 /// A node counts as new for this long after its network first comes up.
@@ -57,6 +60,8 @@ struct TestedPeer {
     /// When the peer first came up; `None` if this node did not see it come up.
     up_since: Option<Duration>,
     probe_fault: PathFault,
+    /// The time from which the unexpected source address in `probe_fault` is reported as NAT.
+    nat_due: Option<Duration>,
     /// When the peer stopped responding to probes. If the unencrypted path was already broken at that time,
     /// `failure_before_silence` holds that failure.
     silent_since: Option<Duration>,
@@ -136,6 +141,7 @@ impl ConnectivityChecker {
                 mtu,
                 up_since: (!was_seen).then_some(now),
                 probe_fault: PathFault::default(),
+                nat_due: None,
                 silent_since: None,
                 failure_before_silence: None,
                 plain: PathCheck::new(now, interval, was_seen),
@@ -162,6 +168,12 @@ impl ConnectivityChecker {
     pub fn handle_probe_faults(&mut self, faults: &BTreeMap<u32, PathFault>, now: Duration) {
         for (index, peer) in &mut self.peers {
             peer.probe_fault = faults.get(index).cloned().unwrap_or_default();
+            let delay = match peer.is_new(now) {
+                true => Duration::ZERO,
+                false => ADDRESS_CHANGE_TIMEOUT,
+            };
+            let due = peer.nat_due.unwrap_or(now + delay);
+            peer.nat_due = peer.probe_fault.source.is_some().then_some(due);
             match (peer.probe_fault.silence, peer.silent_since) {
                 (Some(_), None) => {
                     peer.silent_since = Some(now);
@@ -255,7 +267,8 @@ impl ConnectivityChecker {
         let due = self.peers.values().flat_map(|peer| {
             let checks = once(&peer.plain).chain(peer.tunnel.iter().map(|(_, check)| check));
             let silence = peer.silent_since.map(|since| since + peer.silence_timeout(now));
-            checks.map(PathCheck::due).chain(silence.filter(|at| *at > now))
+            let reports = [silence, peer.nat_due].map(|due| due.filter(|at| *at > now));
+            checks.map(PathCheck::due).chain(reports.into_iter().flatten())
         });
         due.min()
     }
@@ -305,9 +318,12 @@ impl TestedPeer {
         Packet { to, test, size }
     }
 
+    fn is_new(&self, now: Duration) -> bool {
+        self.up_since.is_some_and(|since| now < since + NEW_NODE_PERIOD)
+    }
+
     fn silence_timeout(&self, now: Duration) -> Duration {
-        let is_new = self.up_since.is_some_and(|since| now < since + NEW_NODE_PERIOD);
-        if is_new {
+        if self.is_new(now) {
             NEW_NODE_SILENCE_TIMEOUT
         } else {
             SILENCE_TIMEOUT
@@ -336,10 +352,11 @@ impl TestedPeer {
             ConnectivityFault::Path { kind, from, to }
         };
         if let Some(address) = self.probe_fault.source {
-            faults.insert(match self.probe_fault.is_duplicate {
-                true => ConnectivityFault::DuplicateNode { node: index, address },
-                false => ConnectivityFault::Nat { node: index, address },
-            });
+            if self.probe_fault.is_duplicate {
+                faults.insert(ConnectivityFault::DuplicateNode { node: index, address });
+            } else if self.nat_due.is_some_and(|due| due <= now) {
+                faults.insert(ConnectivityFault::Nat { node: index, address });
+            }
         }
         let mut plain = self.plain.failure();
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.failure());

@@ -258,6 +258,24 @@ fn down_node_is_not_reported() {
 }
 
 #[test]
+fn established_node_gets_time_to_advertise_a_new_address() {
+    let fault = PathFault {
+        source: Some(address(9)),
+        ..PathFault::default()
+    };
+    let moved = BTreeMap::from([(2, fault)]);
+    let mut checker = Net::new(2).nodes.remove(0);
+    let mut is_reported = |faults: &BTreeMap<u32, PathFault>, now: Duration| {
+        checker.handle_probe_faults(faults, now);
+        !checker.faults(now).is_empty()
+    };
+    assert!(is_reported(&moved, seconds(1)), "the node has just joined");
+    assert!(!is_reported(&BTreeMap::new(), seconds(2)));
+    assert!(!is_reported(&moved, NEW_NODE_PERIOD));
+    assert!(is_reported(&moved, NEW_NODE_PERIOD + ADDRESS_CHANGE_TIMEOUT));
+}
+
+#[test]
 fn formats_other_faults() {
     let net = Net::new(9);
     let hosts = FaultFormatter {
