@@ -21,6 +21,6 @@ mod verify;
 pub use layout::{RecoveryTimes, StandbyStatus};
 pub use replicator::Replicator;
 pub use restore_recovery_point::{send_back, unpack};
-pub use standby::{read_status, run_standby};
+pub use standby::{read_metadata, read_status, run_standby};
 
 pub use crate::core::wire::Commit;

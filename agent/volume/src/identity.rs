@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_common::blocking::blocking;
+use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{
@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
+use crate::replication;
 
 /// The time between two scans while all volumes are in place.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
@@ -232,6 +233,7 @@ impl Host for Node {
         }
         let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
         let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
+        let standbys_dir = replication::store::standbys_dir(&data_root, &self.context.cluster_id);
         // A failure to list the markers is not fatal, because the volumes' states must reach the managers
         // even if the disk is dead.
         let mut markers = blocking(move || crate::local::marker::list_all(&data_root))
@@ -242,7 +244,12 @@ impl Host for Node {
             });
         markers.sort_by_key(|marker| !assignments.volumes.contains_key(&marker.name));
         markers.truncate(MAX_MARKERS);
-        let markers = self.usable(assignments, markers).await?;
+        let mut markers = self.usable(assignments, markers).await?;
+        if scan_index(assignments) != 0 {
+            markers.extend(in_place(|| {
+                replication::markers::list(&standbys_dir, assignments)
+            }));
+        }
         Ok(ReportVolumes {
             node_id: NodeId::new(),
             scan: scan_index(assignments),

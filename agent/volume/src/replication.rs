@@ -5,10 +5,11 @@
 //! - `source.rs` decides when the source runs a round and when it reconnects. `source_io.rs` runs one round,
 //!   with the freeze.
 //! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the
-//!   standbys on disk.
+//!   standbys on disk, and `markers.rs` tells which data they have.
 //! - `user_commands.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs`
 //!   makes an automatic one safe.
 
+pub(crate) mod markers;
 mod source;
 pub(crate) mod source_io;
 mod standby;

@@ -150,7 +150,7 @@ pub enum Body {
 
 /// Marks a recovery point: with the changes so far, the target has a consistent snapshot of the source's
 /// directories.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct Commit {
     /// The time by the source's clock, in nanoseconds since 1970.
     #[prost(int64, tag = "1")]
@@ -158,6 +158,9 @@ pub struct Commit {
     /// How long the source's programs were frozen, in milliseconds.
     #[prost(uint32, tag = "2")]
     pub pause_ms: u32,
+    /// The caller's description of the data. The target keeps the last one that is not empty.
+    #[prost(string, tag = "3")]
+    pub metadata: String,
 }
 
 /// One entry in the target's file listing.

@@ -55,7 +55,16 @@ fn search_fuzz_standby() {
 
 fn samples() -> Vec<Vec<u8>> {
     let make = |format| Body::Create(Kind::new(format));
-    let commit = |at| ("", Body::Commit(Commit { at, pause_ms: 1 }));
+    let commit = |at| {
+        (
+            "",
+            Body::Commit(Commit {
+                at,
+                pause_ms: 1,
+                ..Commit::default()
+            }),
+        )
+    };
     let extent = Extent { offset: 2, length: 4 };
     let write = Body::Write(Write {
         offset: 1,

@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `head` | the number N of the newest state. Replacing this file atomically commits a new state |
+//! | `commit` | the last `Commit` message that had metadata |
 //! | `index-N` | the names and attributes of state N (`core/standby_index.rs`) |
 //! | `files/ID` | the contents of a file, also of a removed file that an earlier state has |
 //! | `redo-N` | the writes that lead to state N, until they are in `files/` |
@@ -16,6 +17,7 @@ use rustix::io::Errno;
 use skep_common::{disk, if_found, remove_tree};
 
 use crate::core::standby_index::{Id, Index, IndexDiff};
+use crate::core::wire::Commit;
 use crate::error::Error;
 
 /// The times of a standby copy's recovery points, in nanoseconds since 1970 by the source's clock.
@@ -116,6 +118,14 @@ impl Layout {
 
     pub fn write_head(&self, head: &Head) -> Result<(), Error> {
         write(&self.0.join("head"), head)
+    }
+
+    pub fn commit(&self) -> Result<Option<Commit>, Error> {
+        read(&self.0.join("commit"))
+    }
+
+    pub fn write_commit(&self, commit: &Commit) -> Result<(), Error> {
+        write(&self.0.join("commit"), commit)
     }
 
     pub fn index(&self, head: &Head) -> Result<Index, Error> {

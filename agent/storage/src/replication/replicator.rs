@@ -88,12 +88,13 @@ impl Replicator {
         let end = move |group: &mut SessionGroup, conn: &Connection| {
             conn.uncork()?;
             group.for_each_session(conn, |session| session.send_snapshots(conn))?;
-            if commit.is_some() {
+            let is_commit = commit.is_some();
+            if is_commit {
                 group.for_each_session(conn, |session| session.send_checksums(conn))?;
             }
             conn.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
             expect_response(conn, &Body::Synced(()))?;
-            group.is_current = commit.is_some();
+            group.is_current = is_commit;
             Ok(())
         };
         self.0.run(end).await

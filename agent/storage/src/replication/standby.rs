@@ -25,6 +25,16 @@ pub fn read_status(location: &Path) -> Result<StandbyStatus, Error> {
     Ok(Layout(location.to_path_buf()).head()?.status)
 }
 
+/// Reads the [`Commit::metadata`](super::Commit::metadata) of the standby copy in `location`. Returns `None`
+/// if there is none, or if the copy has no recovery point. This function blocks.
+pub fn read_metadata(location: &Path) -> Result<Option<String>, Error> {
+    let layout = Layout(location.to_path_buf());
+    if !layout.head()?.is_complete() {
+        return Ok(None);
+    }
+    Ok(layout.commit()?.map(|commit| commit.metadata))
+}
+
 /// Maintains a standby copy of the directories that a [`Replicator`](super::Replicator) sends, until the
 /// session fails. `dirs` is the number of directories. Returns the error that ended the session.
 ///

@@ -238,11 +238,15 @@ impl<'a> Store<'a> {
         self.end_pass()?;
         let has_changed = !self.head.is_complete() || self.redo.is_some() || self.index != self.committed;
         let mut head = match has_changed {
-            true => self.prepare(commit)?,
+            true => self.prepare(&commit)?,
             false => self.head,
         };
         if let Some(times) = &mut head.status.times {
             times.newest_at = commit.at;
+        }
+        // The metadata is written first, so that it is never older than the data.
+        if !commit.metadata.is_empty() {
+            self.layout.write_commit(&commit)?;
         }
         self.layout.write_head(&head)?;
         self.head = head;
@@ -258,7 +262,7 @@ impl<'a> Store<'a> {
     }
 
     /// Writes everything that the next state needs, and returns the head that commits it.
-    fn prepare(&mut self, commit: Commit) -> Result<Head, Error> {
+    fn prepare(&mut self, commit: &Commit) -> Result<Head, Error> {
         let overwritten = std::mem::take(&mut self.overwritten);
         let undo_bytes = self.history.undo_bytes(&self.committed, &overwritten)?;
         let undo_fits = self.reserve_commit(undo_bytes)?;

@@ -68,7 +68,10 @@ fn recovery_times(disk: &Disk) -> RecoveryTimes {
 }
 
 fn commit(at: i64) -> Option<Commit> {
-    Some(Commit { at, pause_ms: 0 })
+    Some(Commit {
+        at,
+        ..Commit::default()
+    })
 }
 
 /// Saves the current state of the source in the directory `expected-AT`.
@@ -147,7 +150,7 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
         pair.replicator.capture().await.unwrap().unwrap();
         change(&after, 0);
         let commit = commit(at).filter(|_| matches!(end, RoundEnd::Commit));
-        pair.replicator.end_round(commit).await.unwrap();
+        pair.replicator.end_round(commit.clone()).await.unwrap();
         recovery_points.extend(commit.map(|commit| commit.at));
     }
     pair.end().await;

@@ -97,7 +97,11 @@ impl RoundRunner {
             (Ok(pass), Some(pause)) => {
                 ensure_complete(&[pass])?;
                 let pause_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX);
-                Ok(Commit { at, pause_ms })
+                Ok(Commit {
+                    at,
+                    pause_ms,
+                    ..Commit::default()
+                })
             }
             (Err(error), Some(_)) => Err(format!("a sync was skipped: {error}")),
             (_, None) => Err(format!(
@@ -170,13 +174,18 @@ impl Source for RoundRunner {
         let pause_ms = session.pause_ms;
         let (pass, is_current) = session.replicator.catch_up().await?;
         ensure_complete(&[pass])?;
-        let commit = match is_current {
-            true => Ok(Commit { at, pause_ms }),
+        let mut commit = match is_current {
+            true => Ok(Commit {
+                at,
+                pause_ms,
+                ..Commit::default()
+            }),
             false => self.capture(session).await?,
         };
         let expected = self.ensure_same_data(session).await?;
-        if !is_current && commit.is_ok() {
-            advance_versions(&self.store, &self.context, &expected).await?;
+        if !is_current && let Ok(commit) = &mut commit {
+            let markers = advance_versions(&self.store, &self.context, &expected).await?;
+            commit.metadata = super::markers::encode(&markers);
         }
         session.replicator.end_round(commit.clone().ok()).await?;
         session.pause_ms = commit.as_ref().map_or(pause_ms, |commit| commit.pause_ms);

@@ -44,7 +44,7 @@ impl StandbyStore {
     async fn root(&self) -> Result<PathBuf, VolumeError> {
         let docker = self.store.engine.info().await?.data_root;
         let docker = in_place(|| fs::canonicalize(&docker)).on_file("resolve", &docker)?;
-        Ok(docker.join("skep-standby").join(self.cluster_id.as_str()))
+        Ok(standbys_dir(&docker, &self.cluster_id))
     }
 
     pub async fn load_state(&self, id: &ReplicationId) -> Result<StandbyStatus, VolumeError> {
@@ -155,6 +155,11 @@ impl StandbyStore {
         }
         Ok(())
     }
+}
+
+/// The directory with the swarm's standbys.
+pub fn standbys_dir(data_root: &Path, cluster_id: &ClusterId) -> PathBuf {
+    data_root.join("skep-standby").join(cluster_id.as_str())
 }
 
 /// Reads the source's handshake, which names the volumes of the standby in this directory. This function

@@ -157,11 +157,13 @@ impl Control for ServerState {
         // Keep only entries about volumes that the swarm knows, so that nothing else reaches the log.
         let state = self.group.state().borrow().clone();
         let count = report.markers.len();
+        // In a scan, the marker of a standby has no name.
+        let is_scan = report.kind() == VolumeReportKind::Scan;
         report.markers.retain(|marker| {
             state
                 .volumes
                 .get(&marker.id)
-                .is_some_and(|volume| volume.name == marker.name)
+                .is_some_and(|volume| volume.name == marker.name || is_scan && marker.name.is_empty())
         });
         if report.kind() == VolumeReportKind::Copying && report.markers.len() < count {
             return Err(Status::not_found("the swarm has no record of such a volume"));

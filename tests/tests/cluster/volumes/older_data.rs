@@ -11,9 +11,14 @@ use skep_tests::{Cluster, Node, swarm, wait};
 
 use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
 
-pub const TESTS: &[Test<()>] = &[slow("older_data_waits_and_removed_data_stays_removed", |()| {
-    run()
-})];
+pub const TESTS: &[Test<()>] = &[
+    slow("older_data_waits_and_removed_data_stays_removed", |()| {
+        run("older", Fixture::data_is_replaced)
+    }),
+    slow("a_restored_swarm_learns_of_a_rollback_from_the_standby", |()| {
+        run("rolled", Fixture::swarm_is_restored_after_rollback)
+    }),
+];
 
 const VOLUME: &str = "/var/lib/docker/volumes/db";
 
@@ -31,8 +36,8 @@ fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
 }
 
-fn run() -> Result<()> {
-    let cluster = Cluster::builder("older").nodes(2).build()?;
+fn run(name: &str, scenario: fn(&Fixture) -> Result<()>) -> Result<()> {
+    let cluster = Cluster::builder(name).nodes(2).build()?;
     swarm::form_with_managers(&cluster, 1)?;
     let shared = PathBuf::from("/var/lib")
         .join(cluster.directory().strip_prefix("/run")?)
@@ -53,13 +58,7 @@ fn run() -> Result<()> {
         fixture.wait_for_data("")?;
         fixture.write("saved")?;
         skep(manager, "volume backup create db")?;
-        fixture
-            .host_returns_from_snapshot()
-            .context("a host returns from a snapshot")?;
-        fixture
-            .swarm_is_restored()
-            .context("the swarm is restored after the volume")?;
-        fixture.volume_is_removed().context("the volume is removed")
+        scenario(&fixture)
     })();
     result.with_context(|| {
         let tasks = docker(manager, "service ps --no-trunc db");
@@ -129,8 +128,49 @@ impl Fixture {
         Ok(())
     }
 
+    fn data_is_replaced(&self) -> Result<()> {
+        self.host_returns_from_snapshot()
+            .context("a host returns from a snapshot")?;
+        self.swarm_is_restored()
+            .context("the swarm is restored after the volume")?;
+        self.volume_is_removed().context("the volume is removed")
+    }
+
+    /// The swarm's backup is older than the host's snapshot, so only the standby knows of newer data.
+    fn swarm_is_restored_after_rollback(&self) -> Result<()> {
+        self.save_swarm()?;
+        self.roll_back()?;
+        self.restore_swarm()?;
+        self.choose_standby()
+    }
+
     fn host_returns_from_snapshot(&self) -> Result<()> {
-        let (manager, worker) = (self.manager(), self.worker());
+        self.roll_back()?;
+        self.choose_standby()
+    }
+
+    fn save_swarm(&self) -> Result<()> {
+        let (manager, shared) = (self.manager(), &self.shared);
+        skep(manager, &format!("backup {shared}/swarm"))?;
+        fs::write(format!("{shared}/key"), skep(manager, "backup --show-key")?)?;
+        Ok(())
+    }
+
+    fn restore_swarm(&self) -> Result<()> {
+        let (manager, shared) = (self.manager(), &self.shared);
+        docker(manager, "swarm leave --force")?;
+        let address = manager.address();
+        let restore = format!("restore {shared}/swarm --key-file {shared}/key --advertise-addr {address}");
+        skep(manager, &restore).map(drop)
+    }
+
+    fn older_data_problem(&self) -> String {
+        format!("volume db on {} has older data", self.worker().name())
+    }
+
+    /// The worker returns from a snapshot, and the standby has newer data.
+    fn roll_back(&self) -> Result<()> {
+        let worker = self.worker();
         let snapshot = "/var/lib/docker/snapshot";
         sh(
             worker,
@@ -151,7 +191,13 @@ impl Fixture {
         sh(worker, &roll_back)?;
         worker.kill()?;
         worker.revive()?;
-        let problem = format!("volume db on {} has older data", worker.name());
+        wait_for_text(&self.older_data_problem(), || status(self.manager()))?;
+        Ok(())
+    }
+
+    /// Checks that nothing uses the older data, and replaces it.
+    fn choose_standby(&self) -> Result<()> {
+        let (manager, problem) = (self.manager(), self.older_data_problem());
         wait_for_text(&problem, || status(manager))?;
         wait_for_text(&problem, || {
             skep(manager, "volume replication status --format json")
@@ -166,20 +212,13 @@ impl Fixture {
     /// The swarm's backup knows neither the restore of the volume nor the later writes.
     fn swarm_is_restored(&self) -> Result<()> {
         let manager = self.manager();
-        let [file, key] = ["swarm", "key"].map(|name| format!("{}/{name}", self.shared));
         skep(manager, "volume backup create db")?;
-        skep(manager, &format!("backup {file}"))?;
-        fs::write(&key, skep(manager, "backup --show-key")?)?;
+        self.save_swarm()?;
         skep(manager, "volume restore db --yes")?;
         self.wait_for_data("newest")?;
         self.write("restored")?;
         let forgotten = swarm::containers(&self.cluster, "db")?.pop().context("no task")?;
-        docker(manager, "swarm leave --force")?;
-        let address = manager.address();
-        skep(
-            manager,
-            &format!("restore {file} --key-file {key} --advertise-addr {address}"),
-        )?;
+        self.restore_swarm()?;
         wait::every(
             POLL_INTERVAL,
             "a task of the restored swarm",

@@ -68,6 +68,7 @@ fn check(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
     let head = drop_damaged_history(layout, head)?;
     let mut needed = BTreeSet::from([
         layout.0.join("head"),
+        layout.0.join("commit"),
         layout.files(),
         layout.numbered("index", head.number),
     ]);

@@ -23,7 +23,15 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
         return Ok(Applied::default());
     }
     match c.kind() {
-        VolumeReportKind::Scan => store_scan(state, at, c),
+        VolumeReportKind::Scan => {
+            // A marker without a name describes a standby on the node, and not a volume.
+            let mut scan = c.clone();
+            scan.markers.retain(|marker| !marker.name.is_empty());
+            for marker in c.markers.iter().filter(|marker| marker.name.is_empty()) {
+                store_standby_marker(state, c, marker);
+            }
+            store_scan(state, at, &scan);
+        }
         VolumeReportKind::Copying => {
             if let Some(marker) = c
                 .markers
@@ -64,6 +72,32 @@ fn store_versions(state: &mut ClusterState, c: &ReportVolumes) {
         {
             update(state, &marker.id, |record| record.version = marker.version);
         }
+    }
+}
+
+/// Raises a restored record to the generation and version of the data in its standby. The volume's node had
+/// that marker before it sent the data. So a lower marker on that node means that its disk was rolled back.
+///
+/// Only the volume's standby node may do this, and only in its response to the request for a scan. A user's
+/// choice starts a new generation, so the record is then verified, and stays as it is.
+fn store_standby_marker(state: &mut ClusterState, c: &ReportVolumes, marker: &VolumeMarker) {
+    let Some(record) = state.volumes.get(&marker.id) else {
+        return;
+    };
+    let is_requested = record.is_unverified && state.volume_scans.get(&c.node_id) == Some(&c.scan);
+    let is_newer = (marker.generation, marker.version) > (record.generation, record.version);
+    let name = std::slice::from_ref(&record.name);
+    let is_standby = state
+        .volume_replications
+        .values()
+        .any(|replication| replication.to == c.node_id && replication.covers(&record.node_id, name));
+    if is_requested && is_newer && is_standby && is_plausible(marker) {
+        update(state, &marker.id, |record| {
+            record.generation = marker.generation;
+            record.version = marker.version;
+            record.is_established = true;
+            record.resumes = 0;
+        });
     }
 }
 

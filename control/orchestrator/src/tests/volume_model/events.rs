@@ -417,7 +417,6 @@ impl Model {
             ..ReportVolumes::default()
         }));
         self.forget_unknown_data();
-        self.allow_undetectable_rollbacks();
     }
 
     /// After a restore of the swarm, the rule covers only data that is known: the volume has a record, and a

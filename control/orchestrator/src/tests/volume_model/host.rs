@@ -35,6 +35,8 @@ pub struct Host {
     pub running: BTreeMap<String, Vec<String>>,
     /// By the id of the copy or the move.
     pub received: BTreeMap<String, Contents>,
+    /// The markers of the data in each standby, by the id of the copy.
+    standby_markers: BTreeMap<String, Vec<VolumeMarker>>,
     /// The volumes in the last snapshot of the host.
     pub snapshot: Option<BTreeMap<String, VolumeDir>>,
     pub was_rolled_back: bool,
@@ -289,8 +291,7 @@ impl Model {
 
     fn save(&mut self, host: usize, items: &Assignments, job: &VolumeJob) -> Option<String> {
         let contents = self.hosts[host].read(items, &job.volumes)?;
-        self.announce_copy(host, items, &job.volumes, true)
-            .then_some(())?;
+        self.announce_copy(host, items, &job.volumes, true)?;
         let mut volume_ids = Vec::new();
         for (name, data) in &contents {
             if let Some(marker) = &self.hosts[host].disk.get(name)?.marker {
@@ -395,8 +396,14 @@ impl Model {
             return;
         };
         let stored = self.hosts[standby].received.get(item.id.as_str()).cloned();
-        if !self.announce_copy(host, items, &item.volumes, stored.as_ref() != Some(&contents)) {
+        let is_changed = stored.as_ref() != Some(&contents);
+        let Some(markers) = self.announce_copy(host, items, &item.volumes, is_changed) else {
             return;
+        };
+        if is_changed {
+            self.hosts[standby]
+                .standby_markers
+                .insert(item.id.to_string(), markers);
         }
         for (name, old) in stored.into_iter().flatten() {
             self.oracle.replicated(old, contents[&name]);
@@ -442,6 +449,16 @@ impl Model {
             });
         }
         report.markers = host.disk.values().filter_map(|dir| dir.marker.clone()).collect();
+        if report.scan != 0 {
+            let standbys = items.replications.values().filter(|copy| !copy.is_source);
+            let markers = standbys.filter_map(|copy| host.standby_markers.get(copy.id.as_str()));
+            report
+                .markers
+                .extend(markers.flatten().map(|marker| VolumeMarker {
+                    name: String::new(),
+                    ..marker.clone()
+                }));
+        }
         if report != host.last_report || !is_recorded {
             host.last_report = report.clone();
             self.apply(Change::ReportVolumes(report));

@@ -1,6 +1,8 @@
 //! The model's hosts that return with older data, and its deliberate removals. Also the fixed histories for
 //! both.
 
+use std::collections::BTreeMap;
+
 use skep_model::*;
 
 use super::Model;
@@ -10,28 +12,26 @@ use crate::volume_data::local_volumes;
 
 impl Model {
     /// The host raises the volumes' versions before it stores a copy of them, unless `is_changed` is false.
-    /// Returns whether the managers allow the copy.
+    /// Returns the markers, if the managers allow the copy.
     pub fn announce_copy(
         &mut self,
         host: usize,
         items: &Assignments,
         names: &[String],
         is_changed: bool,
-    ) -> bool {
+    ) -> Option<Vec<VolumeMarker>> {
         let mut markers = Vec::new();
         for item in names.iter().filter_map(|name| items.volumes.get(name)) {
             let dir = self.hosts[host].disk.get_mut(&item.expected.name);
-            let Some(marker) = dir.and_then(|dir| dir.marker.as_mut()) else {
-                return false;
-            };
-            match marker.advanced(&item.expected) {
-                Some(advanced) if is_changed => *marker = advanced,
-                Some(_) => {}
-                None => return false,
+            let marker = dir?.marker.as_mut()?;
+            let advanced = marker.advanced(&item.expected)?;
+            if is_changed {
+                *marker = advanced;
             }
             markers.push(marker.clone());
         }
-        self.report(host, VolumeReportKind::Copying, markers)
+        self.report(host, VolumeReportKind::Copying, markers.clone())
+            .then_some(markers)
     }
 
     fn report(&mut self, host: usize, kind: VolumeReportKind, markers: Vec<VolumeMarker>) -> bool {
@@ -71,20 +71,6 @@ impl Model {
             }
         }
         self.handle(&PowerOn(host));
-    }
-
-    /// Call this after a restore of the swarm. The managers detect a rollback by the version in their record,
-    /// and a standby reports no version. So they miss a snapshot that is not older than the restored record.
-    pub fn allow_undetectable_rollbacks(&mut self) {
-        let hosts = self.hosts.iter().filter(|host| host.was_rolled_back);
-        for dir in hosts.flat_map(|host| host.disk.values()) {
-            if let (Some(data), Some(marker)) = (dir.data, &dir.marker)
-                && let Some(record) = self.world.state.volumes.get(&marker.id)
-                && (marker.generation, marker.version) >= (record.generation, record.version)
-            {
-                self.oracle.allow_overwrite(data);
-            }
-        }
     }
 
     pub fn snapshot_then_roll_back(&mut self, host: usize) {
@@ -209,23 +195,93 @@ fn the_oracle_notices_a_rollback_that_the_managers_miss() {
     assert_ne!(model.play(&[RollBack(0)]), [""; 0]);
 }
 
+fn standbys(model: &Model) -> Vec<BTreeMap<String, Contents>> {
+    model.hosts.iter().map(|host| host.received.clone()).collect()
+}
+
+fn standby_host(model: &Model) -> usize {
+    let mut hosts = model.hosts.iter();
+    hosts.position(|host| !host.received.is_empty()).unwrap()
+}
+
+fn has_older_data(model: &Model) -> bool {
+    let mut records = model.world.state.volumes.values();
+    records.any(|record| record.state() == VolumeState::Mismatch)
+}
+
 #[test]
-fn a_restored_swarm_misses_a_snapshot_that_is_not_older_than_its_state() {
+fn a_standby_reveals_a_snapshot_that_is_not_older_than_the_restored_swarm() {
     let rollback = [SnapshotThenRollBack(0)];
     let same_version = [&[SaveSwarm][..], &rollback].concat();
     let later_version = [&[SaveSwarm, WaitMinutes(2)][..], &rollback].concat();
     let host_is_off = [&same_version[..], &[PowerOff(0)]].concat();
     for history in [same_version, later_version, host_is_off] {
-        let model = after(false, true, &history);
-        assert_eq!(model.play(&[RestoreSwarm, PowerOn(0)]), [""; 0], "{history:?}");
+        let mut model = after(false, true, &history);
+        let before = standbys(&model);
+        for event in [RestoreSwarm, PowerOn(0), Settle, WaitMinutes(2), Settle] {
+            model.handle(&event);
+        }
+        assert!(has_older_data(&model), "{history:?}");
+        assert_eq!(model.waiting().len(), 1, "{history:?}");
+        assert_eq!(standbys(&model), before, "{history:?}");
+        assert_eq!(model.play(&[]), [""; 0], "{history:?}");
     }
+}
+
+#[test]
+fn a_standby_that_was_down_during_the_restore_is_not_overwritten() {
+    let mut model = after(false, true, &[SaveSwarm, SnapshotThenRollBack(0)]);
+    let (standby, before) = (standby_host(&model), standbys(&model));
+    for event in [PowerOff(standby), RestoreSwarm, Settle, PowerOn(standby), Settle] {
+        model.handle(&event);
+    }
+    assert!(has_older_data(&model));
+    assert_eq!(standbys(&model), before);
+}
+
+#[test]
+fn a_standby_does_not_question_current_or_chosen_data() {
+    let current = [SaveSwarm, WaitMinutes(2), RestoreSwarm];
+    let chosen = [SaveSwarm, SnapshotThenRollBack(0), FollowAdvice(0), RestoreSwarm];
+    for history in [&current[..], &chosen[..]] {
+        let model = after(false, true, history);
+        assert!(!has_older_data(&model), "{history:?}");
+        assert_eq!(model.waiting().len(), 0, "{history:?}");
+    }
+}
+
+#[test]
+fn only_the_requested_scan_of_the_standby_node_raises_a_record() {
+    let mut model = after(false, true, &[SaveSwarm]);
+    let standby = standby_host(&model);
+    let other = if standby == 1 { 2 } else { 1 };
+    model.handle(&RestoreSwarm);
+    let recorded = model.world.state.volumes.values().next().unwrap().marker();
+    let mut claim = |host: usize, version| {
+        let node_id = NodeId::from(model.hosts[host].node_id.as_str());
+        let scan = model.world.state.volume_scans.get(&node_id).copied().unwrap_or(0);
+        let marker = VolumeMarker {
+            name: String::new(),
+            version,
+            ..recorded.clone()
+        };
+        assert!(model.apply(Change::ReportVolumes(ReportVolumes {
+            node_id,
+            scan,
+            markers: vec![marker],
+            ..ReportVolumes::default()
+        })));
+        model.world.state.volumes[recorded.id.as_str()].version
+    };
+    assert_eq!(claim(other, 100), recorded.version);
+    assert_eq!(claim(standby, 200), 200);
+    assert_eq!(claim(standby, 300), 200);
 }
 
 #[test]
 fn a_restored_swarm_detects_a_snapshot_that_is_older_than_its_state() {
     let history = [Snapshot(0), WaitMinutes(2), SaveSwarm, RollBack(0)];
     let mut model = after(false, true, &history);
-    let standbys = |model: &Model| Vec::from_iter(model.hosts.iter().map(|host| host.received.clone()));
     let before = standbys(&model);
     for event in [RestoreSwarm, Settle, WaitMinutes(2), Settle] {
         model.handle(&event);

@@ -74,10 +74,15 @@ fn replication_assignment(
                 .first_shared_volume(&replication.from, &replication.volumes)
                 .is_some()
     });
+    // After a restore of the swarm, the standby may have newer data than the source. Its scan shows that.
+    let is_unscanned = state.volume_scans.contains_key(&replication.to);
     // A restore pauses only the source's side of the replication. The standby node stays active, because it
     // may have to send the data for the restore.
     let is_paused = is_source
-        && (is_being_restored || replication.is_forbidden || !replication.removed_volumes.is_empty())
+        && (is_being_restored
+            || is_unscanned
+            || replication.is_forbidden
+            || !replication.removed_volumes.is_empty())
         || failover::in_progress(state, &replication.from, &replication.volumes).is_some();
     ReplicationAssignment {
         id: replication.id.clone(),
