@@ -99,7 +99,8 @@ pub struct FlowValue {
     pub last_seen_s: u32,
     /// The client's real port if the key has a SNAT port; otherwise 0.
     pub client_port_be: u16,
-    pub pad: u16,
+    /// The upper 16 bits of the client's highest sequence number. Valid once either end has sent a FIN.
+    pub client_end: u16,
     /// A TCP sequence number. During the handshake, this is the number that the client must acknowledge.
     /// After the handshake, it approximates the client's next sequence number. Once the task has sent a FIN,
     /// it is the sequence number of the segment with that FIN.

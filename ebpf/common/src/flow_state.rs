@@ -52,6 +52,7 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
             return false;
         }
         if is_trusted || is_expected(flow, segment.sequence) {
+            record_client_end(flow, segment.sequence);
             flow.forward |= end;
         } else {
             flow.forward |= STRICT_SEQUENCE | if resets { UNVERIFIED_RST } else { UNVERIFIED_FIN };
@@ -68,6 +69,7 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
     }
     // The handshake is complete, so clear any earlier reset. An attacker either forged that reset, or
     // provoked it from the task with a forged packet.
+    record_client_end(flow, segment.sequence);
     flow.forward = SEEN | end;
     flow.reverse &= !RST;
     flow.sequence = segment.sequence;
@@ -77,6 +79,15 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
 #[inline(always)]
 const fn closes(segment: &Segment) -> u8 {
     if segment.flags & TCP_FIN != 0 { FIN } else { 0 }
+}
+
+/// Records a sequence number that the client has reached. After the first FIN, the record only advances.
+#[inline(always)]
+const fn record_client_end(flow: &mut FlowValue, sequence: u32) {
+    let end = (sequence >> 16) as u16;
+    if (flow.forward | flow.reverse) & FIN == 0 || end.wrapping_sub(flow.client_end) as i16 > 0 {
+        flow.client_end = end;
+    }
 }
 
 /// Whether the task expects this sequence number from its client.
@@ -119,6 +130,7 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         // seen.
         flow.forward = 0;
         flow.reverse = SEEN;
+        flow.client_end = 0;
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
@@ -138,6 +150,9 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     let forward = flow.forward & !(RST | UNVERIFIED_RST) | SEEN | both_close;
     let reverse = flow.reverse & !RST | SEEN | closes(segment);
     let is_changed = forward != flow.forward || reverse != flow.reverse;
+    if reverse & FIN != 0 {
+        record_client_end(flow, segment.acknowledged);
+    }
     if closes(segment) != 0 {
         flow.sequence = segment.sequence;
     } else if reverse & FIN == 0 && (is_changed || needs_update(flow, segment.acknowledged)) {
@@ -159,17 +174,22 @@ pub const fn is_closed(value: &FlowValue) -> bool {
     (value.forward & FIN != 0 && value.reverse & FIN != 0) || (value.forward | value.reverse) & RST != 0
 }
 
-/// These two constants bound the acknowledgement numbers that [`acknowledges_close`] accepts, in bytes.
-/// `MAX_BEHIND` is how far a number may lag behind the task's FIN. `MAX_LAST_SEGMENT` is the max length of
-/// the segment that carries the FIN.
+/// These two constants bound the numbers that [`belongs_to_closed`] accepts, in bytes. `MAX_BEHIND` is how
+/// far a number may lag behind a FIN. `MAX_LAST_SEGMENT` is the max length of the segment that carries the
+/// task's FIN.
 const MAX_BEHIND: u32 = 1 << 24;
 const MAX_LAST_SEGMENT: u32 = 1 << 20;
 
-/// Whether a client's acknowledgement number is near the task's FIN. If so, the packet belongs to this closed
-/// connection, not to a newer one with the same tuple.
+/// Whether a client's segment belongs to this closed connection, not to a newer one with the same tuple. It
+/// must acknowledge a number near the task's FIN, and must not lie beyond the end of the client's data.
+///
+/// Another task's initial sequence number is random, so the first check alone would accept one new
+/// connection in 241. The client's initial sequence number grows with time (RFC 6528, section 3), so a new
+/// connection starts beyond the end of the old one.
 #[inline(always)]
-pub const fn acknowledges_close(value: &FlowValue, acknowledged: u32) -> bool {
+pub const fn belongs_to_closed(value: &FlowValue, sequence: u32, acknowledged: u32) -> bool {
     value.reverse & FIN != 0
+        && (value.client_end.wrapping_sub((sequence >> 16) as u16) as u32) < MAX_BEHIND >> 16
         && value
             .sequence
             .wrapping_add(MAX_LAST_SEGMENT)

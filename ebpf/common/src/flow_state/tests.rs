@@ -102,7 +102,7 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
     for flow in [&mut by_client, &mut by_task] {
         task(flow, TCP_ACK, CLIENT.wrapping_add(1));
         assert_eq!((is_closed(flow), lifetime_s(TCP, flow)), (true, 60));
-        assert!(acknowledges_close(flow, TASK + 1));
+        assert!(belongs_to_closed(flow, CLIENT.wrapping_add(1), TASK + 1));
     }
 }
 
@@ -191,15 +191,44 @@ fn final_ack_is_distinguished_from_other_connections() {
     ] {
         let flow = closed(closed_at);
         assert_eq!(
-            acknowledges_close(&flow, acknowledged),
+            belongs_to_closed(&flow, 0, acknowledged),
             is_its,
             "{closed_at} {acknowledged}"
         );
     }
     assert!(
-        !acknowledges_close(&value(SEEN, SEEN | RST), 1),
+        !belongs_to_closed(&value(SEEN, SEEN | RST), 0, 1),
         "the task closed nothing"
     );
+}
+
+#[test]
+fn closed_flow_accepts_retransmissions_but_no_later_connection() {
+    let end = CLIENT.wrapping_add(200_000);
+    let mut client_first = open();
+    client(&mut client_first, TCP_FIN | TCP_ACK, end - 1);
+    task(&mut client_first, TCP_FIN | TCP_ACK, end);
+    let mut task_first = open();
+    task(&mut task_first, TCP_FIN | TCP_ACK, CLIENT);
+    client(&mut task_first, TCP_FIN | TCP_ACK, end - 60_000);
+    task(&mut task_first, TCP_ACK, end);
+    let mut with_loss = open();
+    task(&mut with_loss, TCP_FIN | TCP_ACK, CLIENT);
+    client(&mut with_loss, TCP_FIN | TCP_ACK, end - 1);
+    task(&mut with_loss, TCP_ACK, CLIENT);
+    let mut with_reset = open();
+    task(&mut with_reset, TCP_FIN | TCP_ACK, CLIENT);
+    client(&mut with_reset, TCP_RST, end);
+    for flow in [client_first, task_first, with_loss, with_reset] {
+        assert!(is_closed(&flow), "{flow:?}");
+        for sequence in [CLIENT, end - 1, end] {
+            assert!(belongs_to_closed(&flow, sequence, TASK + 1), "{flow:?}");
+        }
+        // Linux adds 65,537 if it reuses a socket in TIME_WAIT (`tcp_twsk_unique`).
+        for ahead in [65_537, 1 << 20, 1 << 30] {
+            assert!(!belongs_to_closed(&flow, end + ahead, TASK + 1), "{flow:?}");
+        }
+    }
 }
 
 #[test]

@@ -435,6 +435,31 @@ fn new_connection_is_not_mistaken_for_old_on_node_without_agent() {
     }
 }
 
+#[test]
+fn new_connection_is_not_mistaken_for_one_that_the_task_closed() {
+    const CLOSING: u16 = 9;
+    let mut lab = lab(kernel_hook());
+    for container in &lab.containers[1..] {
+        crate::workloads::serve(&container.space, CLOSING, "task");
+    }
+    lab.tables.published.push(PublishedEntry {
+        target_port: CLOSING,
+        ..published(BOTH, [(ingress(10), 1), (ingress(11), 2)])
+    });
+    lab.sync();
+    // The tasks' sequence numbers are random. With this many ports, some are close to an old flow's.
+    let fetch_from_each_port = || {
+        for port in 20_000..23_000 {
+            let output = fetch_from(&lab.client, port, node_address(1), BOTH);
+            output.unwrap_or_else(|error| panic!("from port {port}: {error}"));
+        }
+    };
+    let mut liveness = lab.nodes[0].liveness();
+    fetch_from_each_port();
+    liveness.mark_agent_down(2).expect("mark");
+    fetch_from_each_port();
+}
+
 /// States of TCP sockets (include/net/tcp_states.h).
 const ESTABLISHED: &str = "01";
 const LAST_ACK: &str = "09";

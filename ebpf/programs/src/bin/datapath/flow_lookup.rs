@@ -3,7 +3,7 @@
 
 use core::ops::ControlFlow::{Break, Continue};
 
-use skep_ebpf_common::flow_state::{acknowledges_close, is_closed};
+use skep_ebpf_common::flow_state::{belongs_to_closed, is_closed};
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
 use skep_ebpf_programs::headers::Headers;
@@ -124,8 +124,8 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
 
 /// Whether the packet belongs to this closed flow. Normally it does. Shortly after a change of the task list,
 /// however, the client may have reused its port for a newer connection to another task. The packet's
-/// acknowledgement number then decides.
+/// sequence and acknowledgement numbers then decide.
 #[inline(always)]
 fn belongs_to_flow<A: Family>(state: &State, headers: &Headers<A>, flow: &FlowValue) -> bool {
-    !state.unsettled || acknowledges_close(flow, headers.acknowledged)
+    !state.unsettled || belongs_to_closed(flow, headers.sequence, headers.acknowledged)
 }

@@ -204,7 +204,7 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
     packet.value.forward = if packet.headers.protocol == TCP { 0 } else { SEEN };
     packet.value.reverse = 0;
     packet.value.last_seen_s = packet.now_s;
-    packet.value.pad = 0;
+    packet.value.client_end = 0;
     packet.value.sequence = 0;
     if kind == FLOW_MESH
         && packet.value.client_port_be != 0
