@@ -309,7 +309,8 @@ pub struct ReportVolumes {
     /// The status of each [`VolumeAssignment`].
     #[prost(message, repeated, tag = "3")]
     pub statuses: Vec<VolumeStatus>,
-    /// The markers that the report is about. For a scan, all markers on the node.
+    /// The markers that the report is about. For a scan, all markers on the node. A marker without a name
+    /// describes a standby.
     #[prost(message, repeated, tag = "4")]
     pub markers: Vec<VolumeMarker>,
     #[prost(message, required, tag = "5")]

@@ -22,7 +22,7 @@ const GROUPS_V6: [Ipv6Addr; 2] = [
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb),
     Ipv6Addr::new(0xff05, 0, 0, 0, 0, 0, 0, 0xc),
 ];
-/// One packet, and three fragments.
+/// The lengths of a datagram that fits one packet, and of one that needs three fragments.
 const LENGTHS: [usize; 2] = [5, 4000];
 
 /// The containers of [`lab`].

@@ -144,7 +144,7 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
 /// Returns the chains that lead the copy of an admitted packet to the data plane.
 ///
 /// The copy passes the hooks `output` and `postrouting`, where the administrator's rules may change its mark.
-/// So its priority holds the mark too, and the last chain restores the mark from there.
+/// The mark is therefore saved in the packet's priority, and the last chain restores it from there.
 ///
 /// After a change in `output`, the kernel routes the copy again, and so sends it to the loopback. From there,
 /// `skep_retry` sends a second copy. That one already has the administrator's mark, so it keeps its route.
