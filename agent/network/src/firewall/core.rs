@@ -6,6 +6,7 @@ pub(crate) mod docker_user;
 pub mod gwbridge_rules;
 pub(crate) mod input_filter;
 pub(crate) mod iptables_rules;
+pub mod nft_bans;
 pub(crate) mod nft_events;
 pub(crate) mod nft_listing;
 pub(crate) mod notrack;

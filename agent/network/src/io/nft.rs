@@ -27,14 +27,14 @@ pub(crate) async fn has_chain(family: &str, table: &str, chain: &str) -> Result<
     is_accepted("check for Skep's table", &arguments, "").await
 }
 
-/// Returns the output of `nft list` with these arguments.
+/// Returns the output of `nft OPTIONS list ARGUMENTS`.
 ///
 /// # Errors
 /// When nft is missing, or the object does not exist.
-pub(crate) async fn list(arguments: &[&str]) -> Result<String, ToolError> {
+pub(crate) async fn list(options: &[&str], arguments: &[&str]) -> Result<String, ToolError> {
     let operation = "list the host's rules";
     let mut nft = Command::new("nft");
-    nft.arg("list").args(arguments).kill_on_drop(true);
+    nft.args(options).arg("list").args(arguments).kill_on_drop(true);
     let output = timeout(COMMAND_TIMEOUT, nft.output())
         .await
         .map_err(|_| ToolError::TimedOut("nft", operation, COMMAND_TIMEOUT))?

@@ -342,4 +342,15 @@ pub const ROWS: &[Row] = &[
         expected: BANNED,
         ..ROW
     },
+    Row {
+        name: "CrowdSec bans a client in its own nftables table",
+        apply: "nft 'table ip crowdsec {
+                    set banned { type ipv4_addr; elements = { 203.0.113.1 }; }
+                    chain forward { type filter hook forward priority -10; ip saddr @banned drop; }
+                }'",
+        undo: "nft delete table ip crowdsec",
+        agent_options: &["--fast-path", "true"],
+        expected: BANNED,
+        ..ROW
+    },
 ];

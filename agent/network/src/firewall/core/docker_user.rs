@@ -36,7 +36,7 @@ const ZONE: u16 = 0x7375;
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
 /// The address families in which the host's `DOCKER-USER` has rules. See [`has_rules`]. A ban in another
-/// chain (`bans.rs`) counts as an IPv4 rule.
+/// chain (`bans.rs`, `nft_bans.rs`) counts as an IPv4 rule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DockerUser {
     pub has_ipv4_rules: bool,

@@ -56,6 +56,15 @@ impl RuleLossDetector {
     }
 }
 
+/// Whether the datagram reports a new rule in another program's table.
+pub fn adds_foreign_rule(datagram: &[u8]) -> bool {
+    let mut messages = std::iter::successors(split(datagram), |(_, rest)| split(rest));
+    messages.any(|(message, _)| {
+        u16::from_ne_bytes([message[4], message[5]]) == NEW_RULE
+            && !table_name(message).starts_with(TABLE.as_bytes())
+    })
+}
+
 /// Splits a datagram into its first message and the rest.
 fn split(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
@@ -136,6 +145,13 @@ mod tests {
         assert!(!detects(NEW_RULE, "filter\0FORWARD\0skep"));
         assert!(detects(NEW_TABLE, "firewalld"));
         assert!(!detects(NEW_TABLE, "firewalld_policy_drop"));
+    }
+
+    #[test]
+    fn only_new_rules_of_other_programs_are_foreign() {
+        let own = [message(NEW_RULE, "skep_dns"), message(DELETED_RULE, "crowdsec")].concat();
+        assert!(!adds_foreign_rule(&own));
+        assert!(adds_foreign_rule(&[own, message(NEW_RULE, "crowdsec")].concat()));
     }
 
     #[test]

@@ -57,9 +57,9 @@ async fn find_filter() -> Result<bool, ToolError> {
     if iptables::may_block_ipv6_input().await? {
         return Ok(true);
     }
-    let listed = nft::list(&["chains"]).await?;
+    let listed = nft::list(&[], &["chains"]).await?;
     for [family, table, name] in input_chains(&listed) {
-        let rules = nft::list(&["chain", family, table, name]).await?;
+        let rules = nft::list(&[], &["chain", family, table, name]).await?;
         if may_block(&rules) {
             return Ok(true);
         }

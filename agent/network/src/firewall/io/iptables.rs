@@ -98,12 +98,16 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
 
 /// Finds out whether the administrator has rules in DOCKER-USER, or IPv4 bans before it. Rules that `known`
 /// reports count as present, so that no port opens for longer than a reload of the firewall removes them.
+/// Searches the nftables tables for bans only if `has_new_rules`.
 ///
 /// # Errors
 /// When iptables or nft cannot be run.
-pub(crate) async fn find_user_rules(known: DockerUser) -> Result<DockerUser, ToolError> {
+pub(crate) async fn find_user_rules(known: DockerUser, has_new_rules: bool) -> Result<DockerUser, ToolError> {
     let found = DockerUser {
-        has_ipv4_rules: known.has_ipv4_rules || has_user_rules(IPV4).await? || has_bans().await,
+        has_ipv4_rules: known.has_ipv4_rules
+            || has_user_rules(IPV4).await?
+            || has_bans().await
+            || has_new_rules && has_nft_bans().await,
         has_ipv6_rules: known.has_ipv6_rules || has_user_rules(IPV6).await?,
     };
     // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
@@ -124,6 +128,14 @@ async fn has_bans() -> bool {
             false
         }
     }
+}
+
+/// Like [`has_bans`], for the administrator's own nftables tables.
+async fn has_nft_bans() -> bool {
+    nftables::has_bans().await.unwrap_or_else(|error| {
+        tracing::debug!("cannot search nftables for bans: {error}");
+        false
+    })
 }
 
 async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {

@@ -11,7 +11,7 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::firewall::core::nft_events::RuleLossDetector;
+use crate::firewall::core::nft_events::{RuleLossDetector, adds_foreign_rule};
 use crate::io::async_fd::register_readable;
 
 /// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
@@ -19,7 +19,10 @@ const GROUP: u32 = 1 << 6;
 /// Size of the receive buffer. The kernel's datagrams are smaller (NLMSG_GOODSIZE).
 const RECV_BUFFER_SIZE: usize = 64 << 10;
 
-pub struct NftEvents(AsyncFd<OwnedFd>);
+pub struct NftEvents {
+    socket: AsyncFd<OwnedFd>,
+    has_new_rules: bool,
+}
 
 impl NftEvents {
     /// # Errors
@@ -29,7 +32,15 @@ impl NftEvents {
         let netfilter = SockProtocol::NetlinkNetFilter;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, netfilter)?;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUP))?;
-        Ok(Self(register_readable(socket)?))
+        Ok(Self {
+            socket: register_readable(socket)?,
+            has_new_rules: true,
+        })
+    }
+
+    /// Whether another program may have added a rule since the last call.
+    pub fn take_new_rules(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_rules)
     }
 
     /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one
@@ -37,12 +48,17 @@ impl NftEvents {
     ///
     /// # Errors
     /// When the socket fails.
-    pub async fn wait_for_rule_loss(&self) -> io::Result<()> {
+    pub async fn wait_for_rule_loss(&mut self) -> io::Result<()> {
         let mut detector = RuleLossDetector::default();
         let mut datagram = vec![0; RECV_BUFFER_SIZE];
         loop {
             let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?);
-            match self.0.async_io(Interest::READABLE, receive).await {
+            let received = self.socket.async_io(Interest::READABLE, receive).await;
+            self.has_new_rules |= match received {
+                Ok(length) => adds_foreign_rule(&datagram[..length]),
+                Err(_) => true,
+            };
+            match received {
                 Ok(length) if !detector.read(&datagram[..length]) => {}
                 Err(error) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
                 _ => return Ok(()),

@@ -10,7 +10,7 @@ use crate::core::problems::{FORWARDING_REMEDY, Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::notrack::NOTRACK_SCRIPT;
 use crate::firewall::core::ruleset::TABLE;
-use crate::firewall::core::{docker_user, samples};
+use crate::firewall::core::{docker_user, nft_bans, samples};
 use crate::io::tool_error::ToolError;
 use crate::io::{nft, sysctl};
 
@@ -48,6 +48,17 @@ pub async fn has_user_table() -> Result<bool, ToolError> {
 /// When nft is not installed.
 pub async fn has_docker_table() -> Result<bool, ToolError> {
     nft::has_chain("ip", "docker-bridges", "filter-FORWARD").await
+}
+
+/// Whether the administrator's nftables tables have a ban.
+///
+/// # Errors
+/// When nft cannot list the rules.
+pub(crate) async fn has_bans() -> Result<bool, ToolError> {
+    // `--terse` omits the elements of sets, of which a blocklist can have millions.
+    let listed = nft::list(&["--json", "--terse"], &["ruleset"]).await?;
+    let ruleset = serde_json::from_str(&listed).map_err(|error| ToolError::Read("nft", error))?;
+    Ok(nft_bans::find(&ruleset).is_some())
 }
 
 /// Removes Skep's nftables tables if they exist.

@@ -42,7 +42,7 @@ pub struct FirewallStatus {
 /// Returns the state of `DOCKER-USER` for the reconciler's first pass, which must not open the ports that an
 /// earlier agent has closed. After an error, assumes IPv4 rules until [`run`] knows better.
 pub async fn initial_user_rules() -> DockerUser {
-    match iptables::find_user_rules(DockerUser::default()).await {
+    match iptables::find_user_rules(DockerUser::default(), true).await {
         Ok(found) => found,
         Err(error) => {
             tracing::warn!(error = %chain(&error), "cannot list DOCKER-USER; assuming that it has rules");
@@ -67,7 +67,7 @@ pub async fn run(
         tokio::select! {
             _ = tick.tick() => {}
             Ok(()) = ingress_address.changed() => {}
-            result = wait_for_rule_loss(events.as_ref()) => match result {
+            result = wait_for_rule_loss(events.as_mut()) => match result {
                 Ok(()) => tick.reset_after(RECHECK_DELAY),
                 Err(error) => {
                     log_events_error(&error);
@@ -76,11 +76,12 @@ pub async fn run(
             },
         }
         let address = *ingress_address.borrow_and_update();
-        check(&status, address).await;
+        let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
+        check(&status, address, has_new_rules).await;
     }
 }
 
-async fn wait_for_rule_loss(events: Option<&NftEvents>) -> io::Result<()> {
+async fn wait_for_rule_loss(events: Option<&mut NftEvents>) -> io::Result<()> {
     match events {
         Some(events) => events.wait_for_rule_loss().await,
         None => pending().await,
@@ -94,7 +95,11 @@ fn log_events_error(error: &io::Error) {
     );
 }
 
-async fn check(status: &watch::Sender<FirewallStatus>, ingress_address: Option<Ipv4Addr>) {
+async fn check(
+    status: &watch::Sender<FirewallStatus>,
+    ingress_address: Option<Ipv4Addr>,
+    has_new_rules: bool,
+) {
     let known = status.borrow().docker_user.unwrap_or_default();
     let table = has_tables(known).await;
     // If Skep's nftables table is missing, notify the network reconciler now, because the checks below may be
@@ -106,7 +111,7 @@ async fn check(status: &watch::Sender<FirewallStatus>, ingress_address: Option<I
         is_gone
     });
     // This check comes first, because ports may be open until it ends.
-    let user_rules = follow_user_rules(status, known, ingress_address).await;
+    let user_rules = follow_user_rules(status, known, ingress_address, has_new_rules).await;
     let (rules, zone) = tokio::join!(ensure_rules(), firewalld::ensure());
     let errors = [
         user_rules.err().map(|error| error.to_string()),
@@ -131,8 +136,9 @@ async fn follow_user_rules(
     status: &watch::Sender<FirewallStatus>,
     known: DockerUser,
     ingress_address: Option<Ipv4Addr>,
+    has_new_rules: bool,
 ) -> Result<(), ToolError> {
-    let found = iptables::find_user_rules(known).await?;
+    let found = iptables::find_user_rules(known, has_new_rules).await?;
     if found.has_ipv4_rules && !known.has_ipv4_rules {
         tracing::info!(
             "the host has bans or rules in DOCKER-USER, so new connections to the routing mesh pass the firewall"
