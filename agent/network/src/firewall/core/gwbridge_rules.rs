@@ -75,7 +75,10 @@ fn is_same_for_overlays(rule: &str, other: &str) -> bool {
 fn names_gwbridge(rule: &str, subnets: &[IpNet]) -> bool {
     let words: Vec<&str> = rule.split_whitespace().collect();
     words.windows(2).any(|words| match *words {
-        ["-i" | "-o", interface] => interface == GATEWAY_BRIDGE,
+        ["-i" | "-o", interface] => match interface.strip_suffix('+') {
+            Some(prefix) => !prefix.is_empty() && GATEWAY_BRIDGE.starts_with(prefix),
+            None => interface == GATEWAY_BRIDGE,
+        },
         ["-s" | "-d", network] => network.parse().is_ok_and(|network: IpNet| {
             subnets
                 .iter()
@@ -102,6 +105,13 @@ mod tests {
         assert_eq!(unadapted(&[METADATA], &NAT.replace("172.18.", "192.168.")), "");
         let snat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7";
         assert_eq!(unadapted(&[], &format!("{snat}\n{NAT}")), snat);
+    }
+
+    #[test]
+    fn wildcards_that_cover_the_bridge_are_found() {
+        let rule = "-A DOCKER-USER -d 169.254.169.254/32 -i docker+ -j DROP";
+        assert_eq!(unadapted(&[rule], NAT), rule);
+        assert_eq!(unadapted(&[rule.replace("docker+", "br-+").as_str()], NAT), "");
     }
 
     #[test]
