@@ -212,13 +212,26 @@ impl<'a> Side<'a> {
             .and_then(|_| probes.try_for_each(|(probe, outcome)| self.expect(*probe, *outcome)));
         if self.is_skep {
             self.node().start_agent()?;
+            self.wait_for_network()?;
         }
         checked.context("without the agent")
     }
 
     fn restart_agent(&self, options: &[&str]) -> Result<()> {
         self.node().set_agent_options(options)?;
-        self.node().restart_agent()
+        self.node().restart_agent()?;
+        self.wait_for_network()
+    }
+
+    /// Waits until a new agent has read the firewall. Until then, the old agent's rules apply, so a probe can
+    /// succeed although the new agent has not seen the row's rules.
+    fn wait_for_network(&self) -> Result<()> {
+        until("the agent's network", TIMEOUT, || {
+            let drops = self.node().skep(&["net", "drops"])?;
+            ensure!(drops.contains("REASON") || drops.contains("no packet"), "{drops}");
+            Ok(Some(()))
+        })?;
+        Ok(())
     }
 
     fn expect(&self, probe: Probe, outcome: Outcome) -> Result<()> {
