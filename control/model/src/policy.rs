@@ -14,7 +14,7 @@ pub const INGRESS_LABEL: &str = "skep.network.from";
 /// The service label that lists where the service may connect outside its networks.
 pub const EGRESS_LABEL: &str = "skep.network.egress";
 /// The service label that enables audit mode: violations of the service's rules are reported, but not
-/// blocked.
+/// blocked. The value is `from` or `egress` for one of the two labels, or `true` for both.
 pub const AUDIT_LABEL: &str = "skep.network.audit";
 /// The network label that isolates the stacks on the network: `on` or `audit`.
 pub const ISOLATE_LABEL: &str = "skep.network.isolate";
@@ -39,9 +39,12 @@ pub struct WorkloadAssignment {
     /// The value of [`EGRESS_LABEL`]. It is sent only to the task's own node.
     #[prost(string, optional, tag = "5")]
     pub egress: Option<String>,
-    /// Whether violations of the rules are only reported.
+    /// Whether violations of `ingress` are only reported.
     #[prost(bool, tag = "6")]
-    pub audit: bool,
+    pub audits_ingress: bool,
+    /// Whether violations of `egress` are only reported.
+    #[prost(bool, tag = "8")]
+    pub audits_egress: bool,
     /// Whether `name` refers to a plain container instead of a service.
     #[prost(bool, tag = "7")]
     pub is_container: bool,
@@ -103,6 +106,17 @@ pub struct PolicyViolation {
     /// Whether the packets were forwarded, because the rule is in audit mode.
     pub is_audited: bool,
     pub packets: u64,
+}
+
+/// Whether a service with these labels has audit mode for `label`, which is [`INGRESS_LABEL`] or
+/// [`EGRESS_LABEL`].
+pub fn audits(labels: &Labels, label: &str) -> bool {
+    match labels.get(AUDIT_LABEL).map(String::as_str) {
+        Some("true") => true,
+        Some("from") => label == INGRESS_LABEL,
+        Some("egress") => label == EGRESS_LABEL,
+        _ => false,
+    }
 }
 
 /// Reads the isolation from a network's labels.

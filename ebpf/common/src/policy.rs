@@ -51,8 +51,10 @@ impl Workload {
     /// The endpoint may connect only to the listed destinations outside its networks. This flag is set only
     /// on the endpoint's own node.
     pub const EGRESS_RULES: u32 = 2;
-    /// Violations of the ingress and egress rules are only reported.
-    pub const AUDIT: u32 = 4;
+    /// Violations of the ingress rules are only reported.
+    pub const INGRESS_AUDIT: u32 = 4;
+    /// Violations of the egress rules are only reported.
+    pub const EGRESS_AUDIT: u32 = 1 << 14;
     /// Stacks cannot connect to each other on the endpoint's network.
     pub const ISOLATED: u32 = 8;
     /// Like `ISOLATED`, but violations are only reported.

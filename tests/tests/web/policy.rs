@@ -369,7 +369,9 @@ impl<'a> Stacks<'a> {
     fn check_suggestion(&self, by_name: &str) -> Result<()> {
         let expected = [
             format!("skep.network.egress: \"{by_name}/tcp"),
-            "skep.network.from: \"shop_web:80/tcp\"".to_string(),
+            // The database's label is enforced, and must remain so.
+            "skep.network.from: \"web:80/tcp\"".to_string(),
+            "skep.network.audit: \"egress\"".to_string(),
         ];
         let found = until("the suggested labels", DEFAULT_TIMEOUT, || {
             let output = std::thread::scope(|scope| {

@@ -12,6 +12,7 @@ use skep_client::output::Format;
 use skep_client::{Lines, escape, follow};
 use skep_ebpf_loader::DropReason;
 use skep_host::{say, say_error, terminal};
+use skep_model::api::policy::PolicyList;
 use skep_model::api::status::Status;
 use skep_model::{Flow, FlowEnd, Role};
 use tokio::time::{Instant, timeout_at};
@@ -115,6 +116,10 @@ impl Options {
 /// # Errors
 /// Fails if the agent is unreachable or rejects the request, or if there is no such service or node.
 pub async fn run(mut options: Options) -> anyhow::Result<()> {
+    let policy: PolicyList = match options.suggest {
+        true => skep_client::get("/skep/policy").await?,
+        false => PolicyList::default(),
+    };
     let mut lines = open(&mut options).await?;
     let default = if options.suggest {
         SUGGEST_DURATION
@@ -152,7 +157,10 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         }
     }
     if options.suggest {
-        say!("{}", suggestions.format(options.service.as_deref()));
+        say!(
+            "{}",
+            suggestions.format(options.service.as_deref(), &policy.rules)
+        );
     } else if options.format == Format::Table && !options.follow {
         say!("{}", totals.table());
     }

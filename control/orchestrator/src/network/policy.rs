@@ -102,10 +102,6 @@ pub(crate) fn count_rules(spec: &ServiceSpec) -> usize {
     values.map(|value| value.split(',').count()).sum()
 }
 
-fn is_audited(spec: &ServiceSpec) -> bool {
-    labels::flag(&spec.labels, AUDIT_LABEL) == Some(true)
-}
-
 /// Builds the policy assignment of a service for the nodes that do not run its tasks. It has the service's
 /// name, stack and ingress rules, but no egress rules.
 pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
@@ -116,7 +112,8 @@ pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
         ingress: spec.labels.get(INGRESS_LABEL).cloned(),
         egress: None,
         is_container: false,
-        audit: is_audited(spec),
+        audits_ingress: audits(&spec.labels, INGRESS_LABEL),
+        audits_egress: audits(&spec.labels, EGRESS_LABEL),
     }
 }
 
@@ -160,7 +157,7 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
                 kind: "service".to_string(),
                 name: service.spec.name.clone(),
                 label: label.to_string(),
-                audit: is_audited(&service.spec),
+                audit: audits(&service.spec.labels, label),
             })
         })
     });
@@ -210,6 +207,6 @@ fn is_protected(state: &ClusterState, spec: &ServiceSpec) -> bool {
         .iter()
         .filter_map(|network| state.networks.get(&network.target));
     let mut isolations = networks.filter_map(|network| isolation(&network.spec.labels));
-    let has_rules = spec.labels.contains_key(INGRESS_LABEL) && !is_audited(spec);
+    let has_rules = spec.labels.contains_key(INGRESS_LABEL) && !audits(&spec.labels, INGRESS_LABEL);
     has_rules || (!is_gateway(spec) && isolations.any(|isolation| !isolation.audit))
 }

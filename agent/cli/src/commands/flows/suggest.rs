@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
+use skep_model::api::policy::PolicyEntry;
 use skep_model::policy::AUDIT_LABEL;
 use skep_model::policy_rules::{MAX_PORT_RANGES, NONE};
 use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, gateway};
@@ -56,25 +57,46 @@ impl Suggestions {
         }
     }
 
-    /// Formats the labels for a stack file, for all services or only for `service`. The labels use audit
-    /// mode, because the observation may have missed a rare connection.
-    pub fn format(&self, service: Option<&str>) -> String {
+    /// Formats the labels for a stack file, for all services or only for `service`. `current` lists the
+    /// swarm's rules.
+    pub fn format(&self, service: Option<&str>, current: &[PolicyEntry]) -> String {
         let chosen = self
             .0
             .iter()
             .filter(|(name, _)| service.is_none_or(|service| service == *name));
-        let blocks = chosen.filter(|(name, _)| *name != gateway::NAME).map(|(name, observed)| {
-            let from = label_value(&observed.clients);
-            let out = label_value(&observed.destinations);
-            format!(
-                "# {name}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{out}\"\n    {AUDIT_LABEL}: \"true\""
-            )
-        });
+        let blocks = chosen
+            .filter(|(name, _)| *name != gateway::NAME)
+            .map(|(name, observed)| observed.format(name, current));
         let blocks: Vec<String> = blocks.collect();
         match blocks.is_empty() {
             true => "# no connection of a service was seen".to_string(),
             false => blocks.join("\n\n"),
         }
+    }
+}
+
+impl Observed {
+    /// Formats the labels of the service `name`. An enforced label stays as it is, so that a suggestion never
+    /// removes protection. The others use audit mode, because the observation may have missed a rare
+    /// connection.
+    fn format(&self, name: &str, current: &[PolicyEntry]) -> String {
+        let enforced = |label: &str| {
+            let mut rules = current.iter();
+            let rule = rules.find(|rule| rule.name == name && rule.label == label && !rule.audit)?;
+            Some(rule.allows.split_whitespace().collect::<String>())
+        };
+        let (from, egress) = (enforced(INGRESS_LABEL), enforced(EGRESS_LABEL));
+        let audit = match (&from, &egress) {
+            (None, None) => "true",
+            (None, Some(_)) => "from",
+            (Some(_), None) => "egress",
+            (Some(_), Some(_)) => "false",
+        };
+        let from = from.unwrap_or_else(|| label_value(&self.clients));
+        let egress = egress.unwrap_or_else(|| label_value(&self.destinations));
+        format!(
+            "# {name}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{egress}\"\n    {AUDIT_LABEL}: \"{audit}\""
+        )
     }
 }
 
@@ -155,6 +177,38 @@ mod tests {
     }
 
     #[test]
+    fn an_enforced_label_stays_enforced() {
+        let mut suggestions = Suggestions::default();
+        suggestions.add(&Flow {
+            from: end("web", "10.0.1.2", 40_000),
+            to: end("db", "10.0.1.3", 5432),
+            protocol: "tcp".to_string(),
+            ..Flow::default()
+        });
+        let rule = |label: &str, allows: &str, audit| PolicyEntry {
+            name: "db".to_string(),
+            label: label.to_string(),
+            allows: allows.to_string(),
+            audit,
+            ..PolicyEntry::default()
+        };
+        for (audits_from, audits_egress, expected) in [
+            (false, false, ["web,backup", "internet", "false"]),
+            (false, true, ["web,backup", "none", "egress"]),
+            (true, false, ["web:5432/tcp", "internet", "from"]),
+            (true, true, ["web:5432/tcp", "none", "true"]),
+        ] {
+            let current = [
+                rule(INGRESS_LABEL, "web,\n backup", audits_from),
+                rule(EGRESS_LABEL, "internet", audits_egress),
+            ];
+            let text = suggestions.format(Some("db"), &current);
+            let values: Vec<&str> = text.split('"').skip(1).step_by(2).collect();
+            assert_eq!(values, expected);
+        }
+    }
+
+    #[test]
     fn requests_become_valid_labels() {
         let web = end("web", "10.0.1.2", 40_000);
         let db = end("db", "10.0.1.3", 5432);
@@ -189,7 +243,7 @@ mod tests {
         assert!(parse_ingress(&from).is_ok() && parse_egress(&out).is_ok());
         assert!(
             suggestions
-                .format(Some("web"))
+                .format(Some("web"), &[])
                 .contains("skep.network.from: \"none\"")
         );
     }

@@ -106,7 +106,7 @@ impl Endpoint<'_> {
         // ingress network. All tasks with published ports share that network, so the container could
         // otherwise use it to bypass its rules.
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
-            Some(owner) if owner.audit => Workload::ISOLATED_AUDIT,
+            Some(owner) if owner.audits_egress => Workload::ISOLATED_AUDIT,
             Some(_) => Workload::ISOLATED,
             None => 0,
         };
@@ -117,7 +117,7 @@ impl Endpoint<'_> {
         };
         let is_confined = self.workload.is_some_and(|owner| {
             let is_isolated = self.container_isolation & Workload::ISOLATED != 0;
-            !owner.is_gateway && (is_isolated || (owner.egress.is_some() && !owner.audit))
+            !owner.is_gateway && (is_isolated || (owner.egress.is_some() && !owner.audits_egress))
         });
         own | inherited | if is_confined { Workload::CONFINED } else { 0 }
     }
@@ -277,7 +277,8 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
         stack,
         flags: flag(owner.ingress.is_some(), Workload::INGRESS_RULES)
             | flag(owner.egress.is_some(), Workload::EGRESS_RULES)
-            | flag(owner.audit, Workload::AUDIT)
+            | flag(owner.audits_ingress, Workload::INGRESS_AUDIT)
+            | flag(owner.audits_egress, Workload::EGRESS_AUDIT)
             | flag(owner.is_gateway, Workload::GATEWAY),
         pad: 0,
     }
@@ -389,7 +390,7 @@ pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     let mut egress = Egress {
         service: service_identity(&owner.name),
         patterns: Vec::new(),
-        forwards_all: owner.audit,
+        forwards_all: owner.audits_egress,
     };
     for (destination, _) in egress_rules(owner) {
         match destination {

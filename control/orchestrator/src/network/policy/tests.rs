@@ -92,3 +92,27 @@ fn a_privileged_service_cannot_have_rules() {
         assert!(rejection.message.contains(PRIVILEGED_LABEL), "{rejection:?}");
     }
 }
+
+#[test]
+fn each_direction_has_its_own_audit_mode() {
+    for (value, expected) in [
+        ("true", (true, true)),
+        ("from", (true, false)),
+        ("egress", (false, true)),
+        ("false", (false, false)),
+    ] {
+        let spec = ServiceSpec {
+            labels: [(AUDIT_LABEL.to_string(), value.to_string())].into(),
+            ..ServiceSpec::default()
+        };
+        for entry in labels::entries(labels::Scope::Service, &spec.labels) {
+            assert_eq!(entry.check_value(), Ok(()));
+        }
+        let workload = local_workload(&spec);
+        assert_eq!(
+            (workload.audits_ingress, workload.audits_egress),
+            expected,
+            "{value}"
+        );
+    }
+}

@@ -70,7 +70,7 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     let is_outside = address_be != endpoint_be;
     scratch.policy.destination = EgressKey::new(scratch.policy.client.service, address_be.address());
     let client = &scratch.policy.client;
-    let egress_violation = Decision::violation(DropReason::EgressRule, client.has(Workload::AUDIT));
+    let egress_violation = Decision::violation(DropReason::EgressRule, client.has(Workload::EGRESS_AUDIT));
     let has_egress_rules = client.has(Workload::EGRESS_RULES);
     let mut egress = Decision::ALLOW;
     if has_egress_rules
@@ -120,7 +120,7 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
         }
         decision = Decision::violation(
             DropReason::IngressRule,
-            scratch.policy.server.has(Workload::AUDIT),
+            scratch.policy.server.has(Workload::INGRESS_AUDIT),
         );
     }
     let client = &scratch.policy.client;

@@ -41,7 +41,8 @@ struct Service {
     stack: u64,
     is_proxy: bool,
     is_gateway: bool,
-    audit: bool,
+    audits_from: bool,
+    audits_out: bool,
     from: Option<Vec<(u64, PortRange)>>,
     /// A network of `None` is the internet.
     out: Option<Vec<(Option<IpNet>, PortRange)>>,
@@ -79,12 +80,13 @@ fn rule_sets() -> impl Strategy<Value = RuleSet> {
     let from = prop::option::of(vec((peer, ports.clone()), 0..4));
     let out = prop::option::of(vec((prop::option::weighted(0.7, network), ports), 0..4));
     let rare = || prop::bool::weighted(0.15);
-    let service = (select(&STACKS[..]), rare(), rare(), rare(), from, out);
+    let service = (select(&STACKS[..]), rare(), rare(), (rare(), rare()), from, out);
     let service = service.prop_map(|(stack, is_proxy, is_gateway, audit, from, out)| Service {
         stack,
         is_proxy,
         is_gateway,
-        audit,
+        audits_from: audit.0,
+        audits_out: audit.1,
         from,
         out,
     });
@@ -104,7 +106,7 @@ impl RuleSet {
             range.protocols & bit != 0 && (range.first..=range.last).contains(&connection.port)
         };
         let client = &self.services[connection.client];
-        let out = client.out.as_ref().filter(|_| !client.audit);
+        let out = client.out.as_ref().filter(|_| !client.audits_out);
         let Some(index) = connection.server else {
             let is_internet = OUTSIDE.contains(&(connection.address.octets(), true));
             let matches = |network: &Option<IpNet>| {
@@ -126,7 +128,7 @@ impl RuleSet {
         if client.is_gateway || rules.any(|(peer, range)| names.contains(peer) && has_port(range)) {
             return None;
         }
-        if server.from.is_some() && !server.audit {
+        if server.from.is_some() && !server.audits_from {
             return Some(DropReason::IngressRule);
         }
         let is_cut_off =
@@ -141,7 +143,8 @@ impl RuleSet {
             let flags = [
                 (service.from.is_some(), Workload::INGRESS_RULES),
                 (service.out.is_some(), Workload::EGRESS_RULES),
-                (service.audit, Workload::AUDIT),
+                (service.audits_from, Workload::INGRESS_AUDIT),
+                (service.audits_out, Workload::EGRESS_AUDIT),
                 (service.is_proxy, Workload::PROXY),
                 (service.is_gateway, Workload::GATEWAY),
             ];
