@@ -1,6 +1,7 @@
 //! The pure functions of the DNS server. Callers pass in the time and random numbers.
 //!
 //! - `lookup` looks names up, and `egress` applies a container's egress rules.
+//! - `violation` names the rules that refuse a query.
 //! - `message` parses queries and writes replies.
 //! - `reply_cache` caches this server's replies.
 //! - `relay` inspects the messages that are forwarded.
@@ -14,3 +15,4 @@ pub(crate) mod message;
 pub(crate) mod relay;
 pub(crate) mod reply_cache;
 pub mod resolv_conf;
+pub mod violation;

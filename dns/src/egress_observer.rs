@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt::Debug;
 use std::net::IpAddr;
 
+use crate::core::violation::Violation;
+
 /// An external name that was resolved for a container.
 #[derive(Debug)]
 pub struct ResolvedName<'a> {
@@ -17,6 +19,17 @@ pub struct ResolvedName<'a> {
     pub patterns: &'a [u64],
 }
 
+/// A container's query that was forwarded, or that violates network policy.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AnsweredQuery {
+    pub client: IpAddr,
+    /// The name in the query, in lower case and without a final dot.
+    pub name: String,
+    /// The addresses that an upstream server returned. `None` unless such a server knows the name.
+    pub addresses: Option<Vec<IpAddr>>,
+    pub violations: Vec<Violation>,
+}
+
 /// Receives the outcome of queries for external names. The methods must not block for long.
 pub trait Observer: Debug + Send + Sync {
     /// Called before the container gets the response, so that the container's first connection is already
@@ -26,6 +39,6 @@ pub trait Observer: Debug + Send + Sync {
     /// The data plane could not allow the addresses. The container then gets SERVFAIL, and retries.
     fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), Box<dyn Error>>;
 
-    /// Called when egress rules deny a query from the container at `client`.
-    fn on_denied(&self, client: IpAddr, name: &str);
+    /// Called before the container gets the reply. `query` builds the report, which costs time.
+    fn on_answered(&self, query: &dyn Fn() -> AnsweredQuery);
 }

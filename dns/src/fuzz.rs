@@ -127,7 +127,7 @@ fn query_from_inside(table: &Arc<Table>, query: &[u8]) {
                 check_reply(query, &request.empty_reply(ResponseCode::ServFail), transport);
                 reach("forwarded");
             }
-            Action::Reply(bytes) => {
+            Action::Reply(bytes) | Action::Audit(_, bytes) => {
                 let reply = check_reply(query, &bytes, transport);
                 let is_hidden = |data: &RData| data.ip_addr() == Some(HIDDEN);
                 assert!(client == INTERNAL || !reply.answers.iter().any(|record| is_hidden(&record.data)));

@@ -33,7 +33,8 @@ mod zone_catalog;
 pub mod zones;
 
 pub use self::core::egress::Egress;
-pub use egress_observer::{Observer, ResolvedName};
+pub use self::core::violation::{Rule, Violation};
+pub use egress_observer::{AnsweredQuery, Observer, ResolvedName};
 pub use external_server::{ExternalServer, ListenStatus};
 pub use io::tcp_framing::round_trip_tcp;
 pub use io::upstream_socket::CONTAINER_QUERY_MARK;

@@ -13,7 +13,7 @@ pub enum Outcome {
     Failed,
     /// The query was rejected because too many were pending.
     Refused,
-    /// The container's egress rules do not allow the name.
+    /// Network policy does not allow the name.
     Denied,
 }
 

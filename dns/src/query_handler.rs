@@ -14,8 +14,9 @@ use tracing::{debug, warn};
 
 use crate::core::egress::{self, Egress};
 use crate::core::message::{Action, Request, Transport, name_text, respond};
-use crate::core::relay::{RawQuery, address_records};
-use crate::egress_observer::{Observer, ResolvedName};
+use crate::core::relay::{RawQuery, address_records, is_success};
+use crate::core::violation::Rule;
+use crate::egress_observer::{AnsweredQuery, Observer, ResolvedName};
 use crate::io::upstream::{Upstream, forward};
 use crate::io::upstream_socket::Target;
 use crate::metrics::{Counts, Outcome};
@@ -65,6 +66,7 @@ pub enum Resolution {
 /// A query that will be forwarded upstream. It holds one of the permits for pending queries.
 #[derive(Debug)]
 pub struct PendingQuery {
+    client: IpAddr,
     request: Request,
     query: RawQuery,
     transport: Transport,
@@ -107,6 +109,29 @@ impl Relay {
     }
 }
 
+/// Reports a query to the observer. `response` is an upstream server's response.
+fn report(observer: Option<&dyn Observer>, client: IpAddr, request: &Request, response: Option<&[u8]>) {
+    let Some(observer) = observer else { return };
+    observer.on_answered(&|| {
+        let name = name_text(request.query()).to_ascii_lowercase();
+        let addresses = response.filter(|response| is_success(response)).map(|response| {
+            let found = egress::addresses(request.query().name(), &address_records(response));
+            found.into_iter().map(|(address, _)| address).collect::<Vec<_>>()
+        });
+        let mut violations = request.violations().to_vec();
+        if addresses.is_some() && name.contains('.') {
+            // The name is also public, so isolation has refused nothing.
+            violations.retain(|violation| violation.rule == Rule::Egress);
+        }
+        AnsweredQuery {
+            client,
+            name,
+            addresses,
+            violations,
+        }
+    });
+}
+
 impl QueryHandler {
     pub fn new(
         table: watch::Receiver<Arc<Table>>,
@@ -138,11 +163,14 @@ impl QueryHandler {
                 self.counts.add(Outcome::Table);
                 return Resolution::Table(reply);
             }
+            Action::Audit(request, reply) => {
+                self.counts.add(Outcome::Table);
+                report(self.observer.as_deref(), client, &request, None);
+                return Resolution::Reply(reply);
+            }
             Action::Deny(request) => {
                 self.counts.add(Outcome::Denied);
-                if let Some(observer) = &self.observer {
-                    observer.on_denied(client, &name_text(request.query()));
-                }
+                report(self.observer.as_deref(), client, &request, None);
                 // Reply with NXDOMAIN, because musl stops trying its search domains after REFUSED
                 // (cilium/cilium#11034).
                 return Resolution::Reply(request.empty_reply(ResponseCode::NXDomain));
@@ -162,6 +190,7 @@ impl QueryHandler {
             return Resolution::Reply(request.empty_reply(ResponseCode::ServFail));
         }
         Resolution::Pending(Box::new(PendingQuery {
+            client,
             request,
             query,
             transport,
@@ -182,6 +211,8 @@ impl PendingQuery {
             self.counts.add(Outcome::Refused);
             return self.request.empty_reply(ResponseCode::ServFail);
         };
+        let observer = self.relay.observer.as_deref();
+        report(observer, self.client, &self.request, response.as_deref().ok());
         match response {
             Ok(response) => {
                 self.counts.add(Outcome::Upstream);

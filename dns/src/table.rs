@@ -81,6 +81,8 @@ pub struct Zone {
     /// For each address on an isolated network, the services and stacks that may resolve it. They are given
     /// as name hashes, as in [`Client::identities`]. All clients may resolve an address that has no entry.
     pub audiences: BTreeMap<IpAddr, Arc<BTreeSet<u64>>>,
+    /// Whether the isolation is in audit mode. `audiences` then hides nothing, and violations are reported.
+    pub is_audited: bool,
 }
 
 impl Zone {

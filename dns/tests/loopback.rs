@@ -11,7 +11,9 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
-use skep_dns::{Client, ContainerResolver, Observer, Outcome, ResolvedName, Server, Table, Zone};
+use skep_dns::{
+    AnsweredQuery, Client, ContainerResolver, Observer, Outcome, ResolvedName, Server, Table, Zone,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -380,7 +382,7 @@ impl Observer for Recorder {
         Ok(())
     }
 
-    fn on_denied(&self, _: IpAddr, _: &str) {}
+    fn on_answered(&self, _: &dyn Fn() -> AnsweredQuery) {}
 }
 
 #[tokio::test]

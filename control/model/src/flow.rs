@@ -16,7 +16,8 @@ pub struct Flow {
     pub node: String,
     pub from: FlowEnd,
     pub to: FlowEnd,
-    /// `tcp`, `udp`, `icmp`, or the number of another protocol. `dns` for a refused query.
+    /// `tcp`, `udp`, `icmp`, or the number of another protocol. `dns` for a query that was
+    /// refused, or answered from outside the swarm.
     pub protocol: String,
     /// Name of the overlay network; empty for published ports.
     pub network: String,
@@ -25,6 +26,8 @@ pub struct Flow {
     /// Whether the connection was refused because nothing listens on the port of `to`. If so, `packets`
     /// counts the rejections that `to` sent back.
     pub refused: bool,
+    /// For a query, whether no name server outside the swarm has confirmed that the name exists.
+    pub unresolved: bool,
     /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped`
     /// is empty, the rule is in audit mode.
     pub rule: String,
@@ -41,8 +44,10 @@ pub struct Flow {
 pub struct FlowEnd {
     pub address: String,
     pub port: u16,
-    /// The external DNS name that resolved to `address`, or that a refused query asked for.
+    /// The external DNS name that the sender last resolved to `address`, or the name in a query.
     pub name: String,
+    /// Further names that the sender resolved to `address`.
+    pub other_names: Vec<String>,
     /// Name of the service that the task, virtual IP or published port belongs to.
     pub service: String,
     /// Name of the task, such as `web.3`, or of a plain container.

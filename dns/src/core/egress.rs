@@ -24,8 +24,10 @@ pub struct Egress {
     /// hash by which the data plane knows it. `*.example.com` matches all names below `example.com`.
     pub patterns: Vec<(String, u64)>,
     /// Whether names that match no pattern are forwarded too. This is the case if the rules allow the
-    /// internet, or if violations are only reported.
+    /// internet.
     pub forwards_all: bool,
+    /// Whether violations are only reported.
+    pub is_audited: bool,
 }
 
 impl Egress {

@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 
+use super::violation::{Rule, Violation};
 use crate::table::{Client, OwnNames, Table, Zone};
 
 /// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps
@@ -48,7 +49,7 @@ pub enum LookupResult {
     /// The name exists, but has no record of the queried type.
     NoData,
     NxDomain,
-    /// The client's egress rules do not allow the name.
+    /// Network policy does not allow the name.
     Denied,
     /// The client is not in the table.
     Refused,
@@ -56,39 +57,152 @@ pub enum LookupResult {
     Forward,
 }
 
-/// Resolves a query of the client at `client`. `seed` determines the order if there are several addresses.
+/// The result of a lookup, and the rules that the query violates.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Decision {
+    pub result: LookupResult,
+    pub violations: Vec<Violation>,
+}
+
+/// The rules of network policy that a lookup applies.
+#[derive(Clone, Copy)]
+enum Apply {
+    Nothing,
+    Enforced,
+    /// Also the rules in audit mode.
+    All,
+}
+
+impl Apply {
+    fn includes(self, is_audited: bool) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::Enforced => !is_audited,
+            Self::All => true,
+        }
+    }
+
+    fn hides(self, zone: &Zone, address: &IpAddr, client: &Client) -> bool {
+        self.includes(zone.is_audited) && !zone.is_visible(address, client)
+    }
+}
+
+/// Like [`decide`], without the violations.
 pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> LookupResult {
+    decide(table, client, query, seed).result
+}
+
+/// Resolves a query of the client at `client`. `seed` determines the order if there are several addresses.
+pub fn decide(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> Decision {
+    let mut violations = Vec::new();
     let Some(client) = table.clients.get(&client.to_canonical()) else {
-        return LookupResult::Refused;
+        let result = LookupResult::Refused;
+        return Decision { result, violations };
     };
+    let (result, enforced) = resolve(table, client, query, seed, Apply::Enforced);
+    let has_audit = client.egress.as_ref().is_some_and(|egress| egress.is_audited)
+        || zones(table, client).any(|zone| zone.is_audited);
+    if has_audit {
+        // Repeat the lookup as if all rules were enforced, so that audit mode cannot differ from enforcement.
+        let (_, mut rules) = resolve(table, client, query, seed, Apply::All);
+        rules.retain(|rule| !enforced.contains(rule));
+        let is_audited = true;
+        violations.extend(rules.into_iter().map(|rule| Violation { rule, is_audited }));
+    }
+    let is_audited = false;
+    violations.extend(enforced.into_iter().map(|rule| Violation { rule, is_audited }));
+    Decision { result, violations }
+}
+
+/// Returns the result under the rules in `apply`, and those of them that the query violates.
+fn resolve(
+    table: &Table,
+    client: &Client,
+    query: &TableQuery,
+    seed: u64,
+    apply: Apply,
+) -> (LookupResult, Vec<Rule>) {
     // An internal-only container may still use its `resolver`. That server is queried from inside the
     // container's network namespace, so the container gets no extra access.
     let may_forward = !client.internal_only || client.resolver.is_some();
-    let is_denied = client.egress.as_ref().is_some_and(|egress| match query {
+    let egress = client
+        .egress
+        .as_ref()
+        .filter(|egress| apply.includes(egress.is_audited));
+    let is_denied = egress.is_some_and(|egress| match query {
         TableQuery::Name { name, .. } => !egress.may_forward(name),
         TableQuery::Reverse(_) => !egress.forwards_all,
     });
     let found = match query {
-        TableQuery::Name {
-            kind: QueryKind::Other,
-            ..
-        } if may_forward && !is_denied => None,
-        TableQuery::Name { name, kind } => find_name(table, client, name, *kind, seed),
-        TableQuery::Reverse(address) => find_address(table, client, *address),
+        TableQuery::Name { name, kind } => find_name(table, client, name, *kind, seed, apply),
+        TableQuery::Reverse(address) => find_address(table, client, *address, apply),
     };
-    match found {
-        Some(result) => result,
-        None if may_forward && is_denied => LookupResult::Denied,
-        None if may_forward => LookupResult::Forward,
-        None => LookupResult::NxDomain,
+    if let Some(result) = found {
+        let is_other = matches!(
+            query,
+            TableQuery::Name {
+                kind: QueryKind::Other,
+                ..
+            }
+        );
+        let is_forwarded = is_other && may_forward && !is_denied;
+        return (
+            if is_forwarded {
+                LookupResult::Forward
+            } else {
+                result
+            },
+            Vec::new(),
+        );
     }
+    let mut violated = Vec::from_iter(hiding_rule(table, client, query, apply));
+    // A hidden name with a dot is forwarded. Otherwise one stack's alias could hide a public name from all
+    // other stacks.
+    let has_dot = !matches!(query, TableQuery::Name { name, .. } if !name.contains('.'));
+    let may_be_public = has_dot && may_forward;
+    let result = if !violated.is_empty() && !may_be_public {
+        LookupResult::Denied
+    } else if !may_forward {
+        LookupResult::NxDomain
+    } else if is_denied {
+        violated.push(Rule::Egress);
+        LookupResult::Denied
+    } else {
+        LookupResult::Forward
+    };
+    (result, violated)
+}
+
+/// Returns the isolation that hides the queried name, if the client would otherwise find the name.
+fn hiding_rule(table: &Table, client: &Client, query: &TableQuery, apply: Apply) -> Option<Rule> {
+    let address = match query {
+        TableQuery::Name { name, .. } => {
+            match find_name(table, client, name, QueryKind::Any, 0, Apply::Nothing)? {
+                LookupResult::Addresses(addresses) => *addresses.first()?,
+                _ => return None,
+            }
+        }
+        TableQuery::Reverse(address) => *address,
+    };
+    let zone = zones(table, client).find(|zone| apply.hides(zone, &address, client))?;
+    Some(Rule::Isolation {
+        network: zone.name.clone(),
+        address,
+    })
 }
 
 fn zones<'a>(table: &'a Table, client: &'a Client) -> impl Iterator<Item = &'a Zone> {
     client.networks.iter().filter_map(|id| table.networks.get(id))
 }
 
-fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: u64) -> Option<LookupResult> {
+fn find_name(
+    table: &Table,
+    client: &Client,
+    name: &str,
+    kind: QueryKind,
+    seed: u64,
+    apply: Apply,
+) -> Option<LookupResult> {
     let name = name.to_ascii_lowercase();
     let unsplit = std::iter::once((name.as_str(), None));
     let split = name
@@ -108,8 +222,8 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
             };
             let own = client.own_names.get(id).filter(|own| own.names.contains(name));
             let found = match own {
-                Some(own) => Some(own_addresses(zone, client, name, own)),
-                None => addresses_of(zone, client, name),
+                Some(own) => Some(own_addresses(zone, client, name, own, apply)),
+                None => addresses_of(zone, client, name, apply),
             };
             let Some(mut addresses) = found else {
                 continue;
@@ -132,11 +246,11 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
 }
 
 /// Returns the addresses of one of the client's own names. See [`OwnNames`].
-fn own_addresses(zone: &Zone, client: &Client, name: &str, own: &OwnNames) -> Vec<IpAddr> {
+fn own_addresses(zone: &Zone, client: &Client, name: &str, own: &OwnNames, apply: Apply) -> Vec<IpAddr> {
     let name = format!("tasks.{name}");
     let mut running = zone.names.get(&name).into_iter().flatten();
     if own.always_lists_peers || running.any(|address| own.addresses.contains(address)) {
-        let mut tasks = addresses_of(zone, client, &name).unwrap_or_default();
+        let mut tasks = addresses_of(zone, client, &name, apply).unwrap_or_default();
         tasks.retain(|address| !own.addresses.contains(address));
         [tasks, own.addresses.clone()].concat()
     } else {
@@ -145,9 +259,9 @@ fn own_addresses(zone: &Zone, client: &Client, name: &str, own: &OwnNames) -> Ve
 }
 
 /// Returns the name's addresses for this client, or `None` if the zone does not have the name.
-fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
+fn addresses_of(zone: &Zone, client: &Client, name: &str, apply: Apply) -> Option<Vec<IpAddr>> {
     let all = zone.names.get(name)?;
-    let is_visible = |address: &IpAddr| zone.is_visible(address, client);
+    let is_visible = |address: &IpAddr| !apply.hides(zone, address, client);
     let running: Vec<IpAddr> = all.iter().copied().filter(is_visible).collect();
     let starting = zone
         .starting
@@ -172,12 +286,12 @@ fn matches_kind(kind: QueryKind, address: &IpAddr) -> bool {
     }
 }
 
-fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<LookupResult> {
+fn find_address(table: &Table, client: &Client, address: IpAddr, apply: Apply) -> Option<LookupResult> {
     zones(table, client).find_map(|zone| {
         let name = zone
             .reverse
             .get(&address)
-            .filter(|_| zone.is_visible(&address, client))?;
+            .filter(|_| !apply.hides(zone, &address, client))?;
         Some(LookupResult::Name(format!("{name}.{}", zone.name)))
     })
 }
@@ -198,5 +312,7 @@ pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     }
 }
 
+#[cfg(test)]
+mod policy_tests;
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,9 @@ use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
-use super::lookup::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
+use super::lookup::{LookupResult, QueryKind, TTL_S, TableQuery, decide};
 use super::relay::{HEADER_LEN, RawQuery};
+use super::violation::Violation;
 use crate::table::Table;
 
 /// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises
@@ -35,8 +36,10 @@ pub enum Action {
     Ignore,
     Reply(Vec<u8>),
     Forward(Request, RawQuery),
-    /// The client's egress rules do not allow the query.
+    /// Network policy does not allow the query.
     Deny(Request),
+    /// A reply to a query that a rule in audit mode would refuse.
+    Audit(Request, Vec<u8>),
 }
 
 /// A well-formed query with one question, and the size limit of its reply.
@@ -50,6 +53,7 @@ pub struct Request {
     limit: u16,
     /// Whether this server offers recursion to the client.
     recursion_available: bool,
+    violations: Vec<Violation>,
 }
 
 /// Parses a query. The error holds the error reply to send, or `None` if the message is not a query.
@@ -108,26 +112,29 @@ pub fn is_format_error(reply: &[u8]) -> bool {
 /// Answers the query in `bytes` from the table, or decides to forward it. `seed` determines the
 /// order of the addresses.
 pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, seed: u64) -> Action {
-    let request = match parse_query(bytes, transport, true) {
+    let mut request = match parse_query(bytes, transport, true) {
         Ok(request) => request,
         Err(None) => return Action::Ignore,
         Err(Some(error)) => {
             return forward_unsupported(table, client, bytes, transport).unwrap_or(Action::Reply(error));
         }
     };
-    match lookup(table, client, &to_table_query(&request.query), seed) {
-        LookupResult::Addresses(addresses) => {
-            Action::Reply(request.records(addresses.into_iter().map(RData::from)))
-        }
-        LookupResult::Name(name) => Action::Reply(request.pointer(&name)),
-        LookupResult::NoData => Action::Reply(request.empty_reply(ResponseCode::NoError)),
-        LookupResult::NxDomain => Action::Reply(request.empty_reply(ResponseCode::NXDomain)),
-        LookupResult::Refused => Action::Reply(request.empty_reply(ResponseCode::Refused)),
-        LookupResult::Denied => Action::Deny(request),
+    let reply = match request.decide(table, client, seed) {
+        LookupResult::Addresses(addresses) => request.records(addresses.into_iter().map(RData::from)),
+        LookupResult::Name(name) => request.pointer(&name),
+        LookupResult::NoData => request.empty_reply(ResponseCode::NoError),
+        LookupResult::NxDomain => request.empty_reply(ResponseCode::NXDomain),
+        LookupResult::Refused => request.empty_reply(ResponseCode::Refused),
+        LookupResult::Denied => return Action::Deny(request),
         LookupResult::Forward => match RawQuery::new(bytes) {
-            Some(query) => Action::Forward(request, query),
-            None => Action::Reply(request.empty_reply(ResponseCode::FormErr)),
+            Some(query) => return Action::Forward(request, query),
+            None => request.empty_reply(ResponseCode::FormErr),
         },
+    };
+    if request.violations.is_empty() {
+        Action::Reply(reply)
+    } else {
+        Action::Audit(request, reply)
     }
 }
 
@@ -140,8 +147,8 @@ fn forward_unsupported(table: &Table, client: IpAddr, bytes: &[u8], transport: T
     let mut message = Message::response(0, OpCode::Query);
     message.metadata = Header::read(&mut decoder).ok()?.metadata;
     message.add_query(Query::read(&mut decoder).ok()?);
-    let request = Request::new(&message, transport, true)?;
-    match lookup(table, client, &to_table_query(&request.query), 0) {
+    let mut request = Request::new(&message, transport, true)?;
+    match request.decide(table, client, 0) {
         LookupResult::Forward => Some(Action::Forward(request, query)),
         LookupResult::Denied => Some(Action::Deny(request)),
         _ => None,
@@ -201,7 +208,19 @@ impl Request {
             dnssec_ok: message.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
             limit,
             recursion_available,
+            violations: Vec::new(),
         })
+    }
+
+    /// Looks the query up, and records the rules that it violates.
+    fn decide(&mut self, table: &Table, client: IpAddr, seed: u64) -> LookupResult {
+        let decision = decide(table, client, &to_table_query(&self.query), seed);
+        self.violations = decision.violations;
+        decision.result
+    }
+
+    pub(crate) fn violations(&self) -> &[Violation] {
+        &self.violations
     }
 
     pub(crate) fn max_response_size(&self) -> u16 {

@@ -90,6 +90,11 @@ pub fn is_server_failure(response: &[u8]) -> bool {
         .is_some_and(|flags| failures.contains(&(flags & 0x0f)))
 }
 
+/// Whether the response code is NOERROR, which means that the name exists.
+pub fn is_success(response: &[u8]) -> bool {
+    response.get(3).is_some_and(|flags| flags & 0x0f == 0)
+}
+
 /// Returns the A, AAAA and CNAME records of a response's answer section. If the message is damaged or cut
 /// off, returns the records before that point, because a client may use them too.
 pub fn address_records(response: &[u8]) -> Vec<Record> {

@@ -222,6 +222,15 @@ impl<'a> Stacks<'a> {
             !self.resolves(blog, "shop_db")? && !self.resolves(blog, "tasks.shop_db")?,
             "names are visible"
         );
+        for name in ["shop_db", "tasks.shop_db"] {
+            let refused = [
+                rule,
+                ("/dropped", "Isolated"),
+                ("/protocol", "dns"),
+                ("/to/name", name),
+            ];
+            self.wait_for_flow(&refused, || self.resolves(blog, name))?;
+        }
         self.assert_allowed(web, "shop_db")?;
         self.assert_allowed(proxy, "shop_db")?;
         self.assert_refused(blog, &self.address(proxy, NETWORK)?)?;

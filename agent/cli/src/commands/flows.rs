@@ -189,6 +189,10 @@ async fn open(options: &mut Options) -> anyhow::Result<Lines> {
 
 /// The display name of a flow's endpoint: its task, service, DNS name or address.
 fn endpoint_name(end: &FlowEnd, with_port: bool) -> String {
+    // The destination of a DNS query has no address.
+    if end.address.is_empty() && !end.name.is_empty() {
+        return end.name.clone();
+    }
     let name = [&end.task, &end.service, &end.name, &end.address]
         .into_iter()
         .find(|name| !name.is_empty());

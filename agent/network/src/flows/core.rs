@@ -1,4 +1,5 @@
 //! Adds names to the reported connections, and decides when to warn about a full table.
 
+pub(crate) mod dns_queries;
 pub(crate) mod summary;
 pub(crate) mod table_warning;

@@ -240,7 +240,7 @@ proptest! {
         let transport = if udp { Transport::Udp } else { Transport::Tcp };
         match respond(&table(120), CLIENT, &bytes, transport, seed) {
             Action::Ignore => prop_assert!(bytes.len() < HEADER_LEN || bytes[2] & 0x80 != 0),
-            Action::Reply(reply) => {
+            Action::Reply(reply) | Action::Audit(_, reply) => {
                 prop_assert_eq!(&reply[..2], &bytes[..2]);
                 prop_assert!(reply[2] & 0x80 != 0, "a reply is marked as one");
                 prop_assert!(!udp || reply.len() <= usize::from(UDP_PAYLOAD));

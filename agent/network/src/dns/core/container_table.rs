@@ -180,7 +180,8 @@ impl<'a> TableBuilder<'a> {
                 zone.reverse.extend(records);
             }
         }
-        if let Some(isolation) = Isolation::of(network).filter(|isolation| !isolation.audit) {
+        if let Some(isolation) = Isolation::of(network) {
+            zone.is_audited = isolation.audit;
             let services = self.services.get(id).into_iter().flatten();
             let services = services.map(|service| (&service.workload, &service.vips));
             let endpoints = endpoints

@@ -10,6 +10,7 @@ use skep_ebpf_loader::{DropReason, FlowSample, link_local_address};
 use skep_model::ingress_ipv6::dual_stack;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 
+use super::dns_queries::DnsQueries;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::protocol_of;
 use crate::policy::core::dns_event::DnsEvent;
@@ -19,17 +20,11 @@ use crate::policy::core::rules::rule_label;
 /// counted.
 const MAX_FLOWS_PER_BATCH: usize = 8192;
 
-/// The maximum number of external addresses whose names are remembered.
-const MAX_NAMES: usize = 8192;
-
 #[derive(Debug, Default)]
 pub struct FlowAggregator {
     /// The packets and bytes since the last batch, by connection.
     samples: BTreeMap<FlowSample, (u64, u64)>,
-    /// The number of denied queries since the last batch, by client and name.
-    denied: BTreeMap<(IpAddr, String), u64>,
-    /// The name that last resolved to each external address.
-    names: BTreeMap<IpAddr, String>,
+    queries: DnsQueries,
 }
 
 impl FlowAggregator {
@@ -49,20 +44,11 @@ impl FlowAggregator {
     }
 
     pub fn add_dns(&mut self, event: DnsEvent) {
-        match event {
-            DnsEvent::Resolved { name, addresses } => {
-                if self.names.len() >= MAX_NAMES {
-                    self.names.clear();
-                }
-                self.names
-                    .extend(addresses.into_iter().map(|address| (address, name.clone())));
-            }
-            DnsEvent::Denied { client, name } => *self.denied.entry((client, name)).or_default() += 1,
-        }
+        self.queries.add(event);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.samples.is_empty() && self.denied.is_empty()
+        self.samples.is_empty() && self.queries.is_empty()
     }
 
     /// Returns the totals as flows with names, and resets them.
@@ -83,22 +69,19 @@ impl FlowAggregator {
             ..names.flow(&sample)
         };
         let mut flows: Vec<Flow> = take(&mut self.samples).into_iter().map(flow).collect();
-        for to in flows.iter_mut().map(|flow| &mut flow.to) {
-            let name = to
-                .address
-                .parse()
-                .ok()
-                .and_then(|address| self.names.get(&address));
-            to.name = name.cloned().unwrap_or_default();
+        // Take the queries first, because they name the destinations of the packets.
+        let queries = self.queries.take_flows(
+            |address| names.local_container(address),
+            |network, address| names.service_in(network, address),
+        );
+        for flow in &mut flows {
+            self.queries.name_destination(flow);
         }
-        for ((client, name), packets) in take(&mut self.denied) {
-            flows.push(Flow {
-                at,
-                node: node.clone(),
-                packets,
-                ..names.denied_query(client, name)
-            });
-        }
+        flows.extend(queries.into_iter().map(|query| Flow {
+            at,
+            node: node.clone(),
+            ..query
+        }));
         flows
     }
 }
@@ -284,28 +267,16 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    fn denied_query(&self, client: IpAddr, name: String) -> Flow {
-        let vni = self
-            .interfaces
-            .values()
-            .find(|(address, _)| *address == client)
-            .map(|(_, vni)| vni);
-        let from = self.flow_end(
-            vni.and_then(|vni| self.networks.get(vni)).copied(),
-            (client, 0).into(),
-        );
-        let to = FlowEnd {
-            name,
-            ..FlowEnd::default()
-        };
-        Flow {
-            rule: rule_text(DropReason::EgressRule, &from, &to, None),
-            from,
-            to,
-            protocol: "dns".to_string(),
-            dropped: format!("{:?}", DropReason::EgressRule),
-            ..Flow::default()
-        }
+    fn local_container(&self, address: IpAddr) -> FlowEnd {
+        let interface = self.interfaces.values().find(|(own, _)| *own == address);
+        let network = interface.and_then(|(_, vni)| self.networks.get(vni));
+        self.flow_end(network.copied(), (address, 0).into())
+    }
+
+    /// The service that has this address in the network with the name `network`.
+    fn service_in(&self, network: &str, address: IpAddr) -> String {
+        let network = self.networks.values().find(|entry| entry.name == network);
+        self.flow_end(network.copied(), (address, 0).into()).service
     }
 
     fn sender(&self, network: Option<&NetworkAssignment>, source: SocketAddr, entry: u32) -> FlowEnd {
@@ -368,10 +339,10 @@ impl<'a> NameIndex<'a> {
         FlowEnd {
             address: at.ip().to_string(),
             port: at.port(),
-            name: String::new(),
             service: owner.service,
             task: owner.task,
             node: owner.node,
+            ..FlowEnd::default()
         }
     }
 }

@@ -390,7 +390,8 @@ pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     let mut egress = Egress {
         service: service_identity(&owner.name),
         patterns: Vec::new(),
-        forwards_all: owner.audits_egress,
+        forwards_all: false,
+        is_audited: owner.audits_egress,
     };
     for (destination, _) in egress_rules(owner) {
         match destination {

@@ -2,7 +2,6 @@
 //! data plane. Also reports resolved and denied names to `skep flows`.
 
 use std::error::Error;
-use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use skep_dns::{Observer, ResolvedName};
@@ -42,29 +41,17 @@ impl DnsObserver {
         }
         Ok(())
     }
-
-    fn publish(&self, event: impl FnOnce() -> DnsEvent) {
-        if self.events.receiver_count() > 0 {
-            // A send fails only if the last reader was just dropped.
-            drop(self.events.send(event()));
-        }
-    }
 }
 
 impl Observer for DnsObserver {
     fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), Box<dyn Error>> {
-        self.admit(resolved)?;
-        self.publish(|| DnsEvent::Resolved {
-            name: resolved.name.to_ascii_lowercase(),
-            addresses: resolved.addresses.iter().map(|(address, _)| *address).collect(),
-        });
-        Ok(())
+        Ok(self.admit(resolved)?)
     }
 
-    fn on_denied(&self, client: IpAddr, name: &str) {
-        self.publish(|| DnsEvent::Denied {
-            client,
-            name: name.to_ascii_lowercase(),
-        });
+    fn on_answered(&self, query: &dyn Fn() -> DnsEvent) {
+        if self.events.receiver_count() > 0 {
+            // A send fails only if the last reader was just dropped.
+            drop(self.events.send(query()));
+        }
     }
 }
