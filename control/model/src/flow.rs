@@ -31,8 +31,10 @@ pub struct Flow {
     /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped`
     /// is empty, the rule is in audit mode.
     pub rule: String,
-    /// Whether the packets open a TCP connection.
+    /// Whether the packets open a TCP connection, or are echo requests.
     pub opens: bool,
+    /// Whether `from` is the server. `None` if network policy does not track the packets.
+    pub is_reply: Option<bool>,
     /// The number of packets, estimated from samples.
     pub packets: u64,
     pub bytes: u64,
@@ -54,4 +56,6 @@ pub struct FlowEnd {
     pub task: String,
     /// Name of the node where the task or container runs.
     pub node: String,
+    /// Whether a destination's `address` is a floating IP or belongs to a node.
+    pub is_swarm_address: bool,
 }

@@ -68,6 +68,9 @@ pub struct RestrictedPortsAssignment {
     /// egress rules.
     #[prost(bool, tag = "4")]
     pub is_protected: bool,
+    /// Whether `is_protected` would be true if the rules in audit mode were enforced.
+    #[prost(bool, tag = "5")]
+    pub audits_protection: bool,
 }
 
 /// A network's isolation settings. On an isolated network, a stack can reach only its own services.

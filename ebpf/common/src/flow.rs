@@ -109,7 +109,8 @@ pub struct FlowValue {
 
 /// A [`FLOW_POLICY`] flow has no original destination, and stores the policy's decision in `dialed` instead.
 impl FlowValue {
-    /// The value of `POLICY_GENERATION` at which the connection was last allowed.
+    /// The value of `POLICY_GENERATION` at which the connection was last allowed. It is outdated on purpose
+    /// while the connection violates a rule in audit mode.
     #[inline(always)]
     pub const fn generation(&self) -> u32 {
         self.dialed.words_be[0]

@@ -30,11 +30,21 @@ pub struct Sample {
     pub dropped: u8,
     /// 1 if the packet is a TCP reset that means "connection refused".
     pub refuses: u8,
-    /// 1 if the packet is a TCP SYN.
+    /// 1 if the packet is a TCP SYN or an echo request.
     pub opens: u8,
     /// The number of the [`crate::DropReason`] that a rule in audit mode would have caused, or 0.
     pub audited: u8,
-    pub _pad: u8,
+    /// The packet's role according to network policy: one of this type's constants. 0 if policy does not
+    /// track the packet.
+    pub role: u8,
+}
+
+impl Sample {
+    /// A request that created a flow.
+    pub const FIRST_REQUEST: u8 = 1;
+    /// Any other packet from the client to the server.
+    pub const REQUEST: u8 = 2;
+    pub const REPLY: u8 = 3;
 }
 
 /// The slots of `SAMPLERS`, which holds the sampling program for each address family while `skep flows` runs.

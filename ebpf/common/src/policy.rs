@@ -20,6 +20,10 @@ pub const POLICY_CONFINED: u32 = 4;
 /// Set on every endpoint while any published port is closed to all containers. In a value of
 /// `RESTRICTED_PORTS`, the same bit marks such a port.
 pub const POLICY_PROTECTED: u32 = 8;
+/// Like [`POLICY_CONFINED`], but violations are only reported.
+pub const POLICY_CONFINED_AUDIT: u32 = 1 << 14;
+/// Like [`POLICY_PROTECTED`], but violations are only reported.
+pub const POLICY_PROTECTED_AUDIT: u32 = 1 << 15;
 
 /// The packet mark (`skb->mark`) for a packet that egress rules allow only if it is a reply from a host-mode
 /// port. The node's firewall drops the packet unless conntrack confirms that it is a reply. The data plane
@@ -66,12 +70,18 @@ impl Workload {
     /// Published ports and the gateway treat the container like an outside client. This flag is set only on
     /// the container's own node.
     pub const CONFINED: u32 = 128;
+    /// The container would be `CONFINED` if all its rules were enforced. Violations are only reported.
+    pub const CONFINED_AUDIT: u32 = 1 << 15;
     /// The container was already running when network policy began to apply to it. Its connections from
     /// before that time may have no entry in the flow table.
     pub const TRACKED_LATE: u32 = 256;
     /// The flags that make the data plane check and track the endpoint's traffic.
-    pub const ANY_POLICY: u32 =
-        Self::INGRESS_RULES | Self::EGRESS_RULES | Self::ISOLATED | Self::ISOLATED_AUDIT | Self::CONFINED;
+    pub const ANY_POLICY: u32 = Self::INGRESS_RULES
+        | Self::EGRESS_RULES
+        | Self::ISOLATED
+        | Self::ISOLATED_AUDIT
+        | Self::CONFINED
+        | Self::CONFINED_AUDIT;
 
     /// Whether any of the flags is set.
     #[inline(always)]

@@ -112,6 +112,8 @@ pub struct RestrictedPort {
     pub floating_ip: Option<IpAddr>,
     /// Whether the port is closed to all other containers, too.
     pub is_protected: bool,
+    /// Whether `is_protected` would be true if the rules in audit mode were enforced.
+    pub audits_protection: bool,
 }
 
 /// The bridge on which the host receives the packets of its containers, usually `docker_gwbridge`.

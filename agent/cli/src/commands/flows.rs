@@ -253,7 +253,9 @@ struct FlowTotals(BTreeMap<[String; 5], (u64, u64)>);
 impl FlowTotals {
     fn add(&mut self, flow: Flow) {
         // The higher port is usually the client's.
-        let is_reply = !flow.opens && flow.from.port < flow.to.port;
+        let is_reply = flow
+            .is_reply
+            .unwrap_or(!flow.opens && flow.from.port < flow.to.port);
         let network = match flow.network.as_str() {
             "" => "-".to_string(),
             name => name.to_string(),

@@ -181,7 +181,8 @@ pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> 
             service_id: service.id.clone(),
             ports: published_ports(state, service),
             floating_ip: scope_of(service).map(Address::from),
-            is_protected: is_protected(state, &service.spec),
+            is_protected: is_protected(state, &service.spec, false),
+            audits_protection: is_protected(state, &service.spec, true),
         })
         .collect()
 }
@@ -201,12 +202,14 @@ fn published_ports(state: &ClusterState, service: &Service) -> Vec<PortConfig> {
     ports
 }
 
-/// Whether ingress rules or isolation limit which containers may connect to the service.
-fn is_protected(state: &ClusterState, spec: &ServiceSpec) -> bool {
+/// Whether ingress rules or isolation limit which containers may connect to the service. Considers either
+/// the enforced rules or those in audit mode.
+fn is_protected(state: &ClusterState, spec: &ServiceSpec, in_audit: bool) -> bool {
     let networks = networks_of(spec)
         .iter()
         .filter_map(|network| state.networks.get(&network.target));
     let mut isolations = networks.filter_map(|network| isolation(&network.spec.labels));
-    let has_rules = spec.labels.contains_key(INGRESS_LABEL) && !audits(&spec.labels, INGRESS_LABEL);
-    has_rules || (!is_gateway(spec) && isolations.any(|isolation| !isolation.audit))
+    let has_rules =
+        spec.labels.contains_key(INGRESS_LABEL) && audits(&spec.labels, INGRESS_LABEL) == in_audit;
+    has_rules || (!is_gateway(spec) && isolations.any(|isolation| isolation.audit == in_audit))
 }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, MAX_PORT_RANGES, POLICY_CONFINED,
-    POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED, PortRange, Ports, PublishedKey, RuleKey, Workload,
+    POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED, POLICY_PROTECTED_AUDIT,
+    PortRange, Ports, PublishedKey, RuleKey, Workload,
 };
 
 use crate::core::map_contents::{Contents, address, endpoint_key, flag_if};
@@ -45,7 +46,8 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
             port_be: port.port.to_be(),
         };
         let protected = flag_if(port.is_protected, POLICY_PROTECTED);
-        *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected;
+        let audited = POLICY_CONFINED_AUDIT | flag_if(port.audits_protection, POLICY_PROTECTED_AUDIT);
+        *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected | audited;
     }
     set_flags(contents);
     let mut networks = egress_networks(&policy.egress_networks);
@@ -111,8 +113,9 @@ fn is_tracked_late(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) 
 
 /// Marks the endpoints whose packets must be checked.
 fn set_flags(contents: &mut Contents) {
-    let mut ports = contents.restricted_ports.values();
-    let is_protected = ports.any(|closed_to| closed_to & POLICY_PROTECTED != 0);
+    let ports = contents.restricted_ports.values();
+    let protected =
+        ports.fold(0_u32, |all, closed_to| all | closed_to) & (POLICY_PROTECTED | POLICY_PROTECTED_AUDIT);
     let workloads = &contents.workloads;
     let sender_flags = |network: u32, address: Address| {
         let workload = workloads.get(&EndpointKey { network, address });
@@ -120,7 +123,8 @@ fn set_flags(contents: &mut Contents) {
         flag_if(has(Workload::ANY_POLICY), POLICY_OVERLAY)
             | flag_if(has(Workload::EGRESS_RULES), POLICY_EGRESS)
             | flag_if(has(Workload::CONFINED), POLICY_CONFINED)
-            | flag_if(is_protected, POLICY_PROTECTED)
+            | flag_if(has(Workload::CONFINED_AUDIT), POLICY_CONFINED_AUDIT)
+            | protected
     };
     for interface in contents.interfaces.values_mut() {
         interface.policy = sender_flags(interface.network, interface.address);

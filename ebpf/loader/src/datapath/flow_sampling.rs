@@ -35,8 +35,10 @@ pub struct FlowSample {
     pub dropped: Option<DropReason>,
     /// Whether the packets are TCP resets that mean "connection refused".
     pub refuses: bool,
-    /// Whether the packets open a TCP connection.
+    /// Whether the packets are TCP SYNs or echo requests.
     pub opens: bool,
+    /// Whether the packets go from the server to the client. `None` if network policy does not track them.
+    pub is_reply: Option<bool>,
     /// The drop reason that a rule in audit mode would have caused.
     pub audited: Option<DropReason>,
     pub packets: u64,
@@ -154,6 +156,7 @@ fn decode(sample: &Sample) -> FlowSample {
         dropped: DropReason::from_number(u32::from(sample.dropped)),
         refuses: sample.refuses != 0,
         opens: sample.opens != 0,
+        is_reply: (sample.role != 0).then_some(sample.role == Sample::REPLY),
         audited: DropReason::from_number(u32::from(sample.audited)),
         packets: sample.packets.into(),
         bytes: sample.bytes.into(),

@@ -1,6 +1,7 @@
 //! Tests network policy with real connections, and with packets that a container forges. `policy/model.rs`
 //! compares random rules with a reference model.
 
+mod audit;
 mod model;
 
 use std::io::{ErrorKind, Read, Write};

@@ -6,13 +6,18 @@ use std::net::IpAddr;
 use skep_ebpf_loader::is_public;
 use skep_model::api::policy::PolicyEntry;
 use skep_model::policy::AUDIT_LABEL;
-use skep_model::policy_rules::{MAX_PORT_RANGES, NONE};
-use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, gateway};
+use skep_model::policy_rules::{Destination, MAX_PORT_RANGES, NONE, parse_egress};
+use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, allow_list, gateway};
 
 /// The start of Linux's default ephemeral port range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+/// The first port above the well-known ports.
+const FIRST_USER_PORT: u16 = 1024;
+/// The port for a peer that was only queried. Any entry lets a name resolve, so this one opens little else.
+const QUERY_PORT: &str = "53/udp";
 
-/// The ports of each peer. A port is `None` for a protocol without ports.
+/// The ports of each peer. A port is `None` for a protocol without ports. A peer that was only queried has no
+/// ports.
 type Peers = BTreeMap<String, BTreeSet<Option<String>>>;
 
 /// The observed peers, by service name.
@@ -23,20 +28,17 @@ pub struct Suggestions(BTreeMap<String, Observed>);
 struct Observed {
     clients: Peers,
     destinations: Peers,
+    /// Descriptions of the traffic for which no entry can be suggested.
+    uncovered: BTreeSet<String>,
 }
 
 impl Suggestions {
-    /// Adds a flow if it leads from a container to a server that accepted it.
+    /// Adds a flow if it is a container's query, or leads from a container to a server that accepted it.
     pub fn add(&mut self, flow: &Flow) {
         let Flow { from, to, .. } = flow;
         if !flow.dropped.is_empty() || flow.refused || !is_request(flow) {
             return;
         }
-        let port = match flow.protocol.as_str() {
-            "tcp" => Some(format!("{}/tcp", to.port)),
-            "udp" => Some(format!("{}/udp", to.port)),
-            _ => None,
-        };
         for service in [&from.service, &to.service]
             .into_iter()
             .filter(|name| !name.is_empty())
@@ -46,14 +48,49 @@ impl Suggestions {
         let Some(client) = container_name(from) else {
             return;
         };
-        if let Some(destination) = destination(to) {
+        let port = match flow.protocol.as_str() {
+            "dns" => return self.add_query(flow, client),
+            "tcp" => Some(format!("{}/tcp", to.port)),
+            "udp" => Some(format!("{}/udp", to.port)),
+            // The node answers a ping to a virtual IP itself, whatever the rules are.
+            _ if !to.service.is_empty() && to.task.is_empty() => return,
+            _ => None,
+        };
+        if flow.rule.starts_with(allow_list::LABEL) {
             if let Some(observed) = self.0.get_mut(&from.service) {
-                observed.destinations.entry(destination).or_default().insert(port);
+                observed
+                    .uncovered
+                    .insert(format!("port {} ({})", to.port, flow.rule));
+            }
+        } else if let Some(destination) = destination(to) {
+            if let Some(observed) = self.0.get_mut(&from.service) {
+                let other_names = to.other_names.iter().filter(|name| is_plain_name(name));
+                for peer in other_names.cloned().chain([destination]) {
+                    observed
+                        .destinations
+                        .entry(peer)
+                        .or_default()
+                        .insert(port.clone());
+                }
             }
         } else if let Some(observed) = self.0.get_mut(&to.service)
             && ![to.service.as_str(), gateway::NAME].contains(&client.as_str())
         {
             observed.clients.entry(client).or_default().insert(port);
+        }
+    }
+
+    /// Adds a query. The name must keep resolving, even if the client never connects to it.
+    fn add_query(&mut self, flow: &Flow, client: String) {
+        let name = &flow.to.name;
+        if let Some(server) = self.0.get_mut(&flow.to.service) {
+            server.clients.entry(client).or_default();
+        } else if let Some(observed) = self.0.get_mut(&flow.from.service).filter(|_| !flow.unresolved) {
+            if is_plain_name(name) {
+                observed.destinations.entry(name.clone()).or_default();
+            } else {
+                observed.uncovered.insert(format!("queries for {name}"));
+            }
         }
     }
 
@@ -94,16 +131,30 @@ impl Observed {
         };
         let from = from.unwrap_or_else(|| label_value(&self.clients));
         let egress = egress.unwrap_or_else(|| label_value(&self.destinations));
+        let mut heading = format!("# {name}");
+        for traffic in &self.uncovered {
+            heading += &format!("\n# no entry is suggested for {}", traffic.escape_debug());
+        }
         format!(
-            "# {name}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{egress}\"\n    {AUDIT_LABEL}: \"{audit}\""
+            "{heading}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{egress}\"\n    {AUDIT_LABEL}: \"{audit}\""
         )
     }
 }
 
-/// Whether the packets go from the client to the server. If the connection was already open, the direction is
-/// inferred from the port numbers.
+/// Whether the packets go from the client to the server. The data plane knows that where rules apply, also in
+/// audit mode. Elsewhere, the direction is inferred from the port numbers.
 fn is_request(flow: &Flow) -> bool {
-    flow.opens || (flow.from.port >= FIRST_EPHEMERAL_PORT && flow.to.port < FIRST_EPHEMERAL_PORT)
+    let is_from_client_port = flow.from.port >= FIRST_EPHEMERAL_PORT;
+    let is_to_server_port = flow.to.port < FIRST_EPHEMERAL_PORT;
+    match (flow.is_reply, flow.protocol.as_str()) {
+        (Some(is_reply), _) => !is_reply,
+        _ if flow.opens => true,
+        (_, "tcp") => is_from_client_port && is_to_server_port,
+        (_, "udp") if is_from_client_port || container_name(&flow.to).is_some() => is_to_server_port,
+        // A datagram to the outside may be a published port's reply, and NAT gives clients any user port.
+        (_, "udp") => flow.to.port < FIRST_USER_PORT,
+        (_, protocol) => protocol != "icmp",
+    }
 }
 
 /// The name by which a rule refers to the container, or `None` if the end is not a container.
@@ -130,18 +181,31 @@ fn destination(end: &FlowEnd) -> Option<String> {
         return None;
     }
     Some(match end.name.as_str() {
-        name if name.contains('.') => name.to_string(),
+        name if is_plain_name(name) => name.to_string(),
         // The destination's DNS name is unknown, because the container resolved it before the observation
         // began. The name's addresses may change, so suggest `internet` instead of this address.
-        _ if is_public(address) && end.node.is_empty() => "internet".to_string(),
+        _ if is_public(address) && !end.is_swarm_address => "internet".to_string(),
         _ => address.to_string(),
     })
 }
 
+/// Whether an egress entry with this text allows exactly this DNS name. Containers choose the names that they
+/// query, and must not get a wildcard or a network into a suggestion. No name allows reverse lookups.
+fn is_plain_name(name: &str) -> bool {
+    let rules = parse_egress(name).unwrap_or_default();
+    let is_reverse = name.ends_with(".in-addr.arpa") || name.ends_with(".ip6.arpa");
+    let is_special = is_reverse || name.starts_with('*');
+    !is_special && matches!(&rules[..], [rule] if rule.peer == Destination::Name(name.to_string()))
+}
+
 fn label_value(peers: &Peers) -> String {
+    let mut peers = peers.clone();
+    for ports in peers.values_mut().filter(|ports| ports.is_empty()) {
+        ports.insert(Some(QUERY_PORT.to_string()));
+    }
     let ports: BTreeSet<_> = peers.values().flatten().collect();
     let mut entries = Vec::new();
-    for (peer, peer_ports) in peers {
+    for (peer, peer_ports) in &peers {
         if peer_ports.contains(&None) || ports.len() > MAX_PORT_RANGES {
             entries.push(peer.clone());
             continue;
@@ -161,90 +225,4 @@ fn label_value(peers: &Peers) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-
-    use skep_model::policy_rules::{parse_egress, parse_ingress};
-
-    use super::*;
-
-    fn end(service: &str, address: &str, port: u16) -> FlowEnd {
-        FlowEnd {
-            service: service.to_string(),
-            address: address.to_string(),
-            port,
-            ..FlowEnd::default()
-        }
-    }
-
-    #[test]
-    fn an_enforced_label_stays_enforced() {
-        let mut suggestions = Suggestions::default();
-        suggestions.add(&Flow {
-            from: end("web", "10.0.1.2", 40_000),
-            to: end("db", "10.0.1.3", 5432),
-            protocol: "tcp".to_string(),
-            ..Flow::default()
-        });
-        let rule = |label: &str, allows: &str, audit| PolicyEntry {
-            name: "db".to_string(),
-            label: label.to_string(),
-            allows: allows.to_string(),
-            audit,
-            ..PolicyEntry::default()
-        };
-        for (audits_from, audits_egress, expected) in [
-            (false, false, ["web,backup", "internet", "false"]),
-            (false, true, ["web,backup", "none", "egress"]),
-            (true, false, ["web:5432/tcp", "internet", "from"]),
-            (true, true, ["web:5432/tcp", "none", "true"]),
-        ] {
-            let current = [
-                rule(INGRESS_LABEL, "web,\n backup", audits_from),
-                rule(EGRESS_LABEL, "internet", audits_egress),
-            ];
-            let text = suggestions.format(Some("db"), &current);
-            let values: Vec<&str> = text.split('"').skip(1).step_by(2).collect();
-            assert_eq!(values, expected);
-        }
-    }
-
-    #[test]
-    fn requests_become_valid_labels() {
-        let web = end("web", "10.0.1.2", 40_000);
-        let db = end("db", "10.0.1.3", 5432);
-        let api = FlowEnd {
-            name: "api.example.com".to_string(),
-            ..end("", "203.0.113.7", 443)
-        };
-        let mut suggestions = Suggestions::default();
-        for (from, to, dropped) in [
-            (&web, &db, ""),
-            (&db, &web, ""),
-            (&web, &api, ""),
-            (&web, &end("", "203.0.113.8", 80), ""),
-            (&web, &end("", "fd00::7", 25), ""),
-            (&web, &end("", "169.254.1.53", 53), ""),
-            (&web, &end("", "239.255.255.250", 1900), ""),
-            (&web, &end("", "255.255.255.255", 1900), ""),
-            (&end("blog", "10.0.1.4", 40_000), &db, "IngressRule"),
-        ] {
-            suggestions.add(&Flow {
-                from: from.clone(),
-                to: to.clone(),
-                protocol: "tcp".to_string(),
-                dropped: dropped.to_string(),
-                ..Flow::default()
-            });
-        }
-        let from = label_value(&suggestions.0["db"].clients);
-        let out = label_value(&suggestions.0["web"].destinations);
-        assert_eq!(from, "web:5432/tcp");
-        assert_eq!(out, "api.example.com:443/tcp,[fd00::7]:25/tcp,internet:80/tcp");
-        assert!(parse_ingress(&from).is_ok() && parse_egress(&out).is_ok());
-        assert!(
-            suggestions
-                .format(Some("web"), &[])
-                .contains("skep.network.from: \"none\"")
-        );
-    }
-}
+mod tests;

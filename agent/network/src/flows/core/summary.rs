@@ -2,7 +2,7 @@
 //! services, tasks and nodes. If a dropped packet's destination is unknown in the sender's network, it is
 //! looked up in the other networks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
@@ -74,7 +74,9 @@ impl FlowAggregator {
             |address| names.local_container(address),
             |network, address| names.service_in(network, address),
         );
+        let swarm_addresses = swarm_addresses(assignments);
         for flow in &mut flows {
+            flow.to.is_swarm_address = swarm_addresses.contains(&flow.to.address);
             self.queries.name_destination(flow);
         }
         flows.extend(queries.into_iter().map(|query| Flow {
@@ -244,15 +246,22 @@ impl<'a> NameIndex<'a> {
                 (from.unwrap_or_default(), FlowEnd::default())
             }
         };
-        if sample.dropped == Some(DropReason::RestrictedPort) {
+        let violated = sample.dropped.or(sample.audited);
+        if violated == Some(DropReason::RestrictedPort) {
             to.service = self.published_service(sample.protocol, to.port);
         }
-        let violated = sample.dropped.or(sample.audited);
+        let is_reply = sample.is_reply.filter(|_| !sample.refuses);
+        let (client, server) = if is_reply == Some(true) {
+            (&to, &from)
+        } else {
+            (&from, &to)
+        };
         Flow {
             rule: violated
-                .map(|reason| rule_text(reason, &from, &to, network))
+                .map(|reason| rule_text(reason, client, server, network))
                 .unwrap_or_default(),
             opens: sample.opens,
+            is_reply,
             from,
             to,
             protocol: protocol_label(sample.protocol),
@@ -370,6 +379,18 @@ fn rule_text(
     } else {
         format!("{label} of {owner}")
     }
+}
+
+/// The floating IPs and the addresses of all nodes, as text.
+fn swarm_addresses(assignments: &Assignments) -> BTreeSet<String> {
+    let peers = assignments.peers.values();
+    let underlay = peers.clone().filter_map(|peer| parse_ip(&peer.underlay));
+    let further = peers.flat_map(|peer| peer.client_addresses.iter().chain(&peer.other_addresses));
+    let floating = assignments.floating_ips.values().map(|entry| entry.address.ip());
+    let all = underlay
+        .chain(further.map(|address| address.ip()))
+        .chain(floating);
+    all.map(|address| address.to_string()).collect()
 }
 
 fn services_by_port(assignments: &Assignments) -> BTreeMap<(u8, u16), &str> {

@@ -110,16 +110,16 @@ impl Endpoint<'_> {
             Some(_) => Workload::ISOLATED,
             None => 0,
         };
-        let inherited = if self.network.ingress {
-            self.container_isolation | by_egress
-        } else {
+        let restrictions = self.container_isolation | by_egress;
+        let inherited = if self.network.ingress { restrictions } else { 0 };
+        let confinement = if restrictions == 0 || self.workload.is_none_or(|owner| owner.is_gateway) {
             0
+        } else if restrictions & Workload::ISOLATED != 0 {
+            Workload::CONFINED
+        } else {
+            Workload::CONFINED_AUDIT
         };
-        let is_confined = self.workload.is_some_and(|owner| {
-            let is_isolated = self.container_isolation & Workload::ISOLATED != 0;
-            !owner.is_gateway && (is_isolated || (owner.egress.is_some() && !owner.audits_egress))
-        });
-        own | inherited | if is_confined { Workload::CONFINED } else { 0 }
+        own | inherited | confinement
     }
 }
 
@@ -377,6 +377,7 @@ fn restricted_ports(assignments: &Assignments) -> Vec<RestrictedPort> {
                 port,
                 floating_ip,
                 is_protected: service.is_protected,
+                audits_protection: service.audits_protection,
             }));
         }
     }

@@ -69,6 +69,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     scratch.sender.ingress_network = interface.ingress_network;
     scratch.reply.return_path = ReturnPath::Peer;
     scratch.policy.audited = 0;
+    scratch.policy.role = 0;
     let Some(ethernet) = parse::ethernet(skb) else {
         return Verdict::drop(DropReason::Malformed);
     };

@@ -10,7 +10,7 @@ use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, Outcome, Sample};
-use skep_ebpf_programs::headers::{Headers, TCP};
+use skep_ebpf_programs::headers::{FORM_LATER_FRAGMENT, Headers, TCP};
 
 use crate::family::Family;
 use crate::maps::{SAMPLE_WINDOW, SAMPLERS, SAMPLES};
@@ -42,7 +42,8 @@ fn run<A: Family>(context: &TcContext) -> i32 {
     if let Some(scratch) = A::scratch() {
         if is_dropped || is_reported_here(scratch) {
             // Rare packets have their own budget, so that bulk traffic does not hide them.
-            let is_rare = is_dropped || audited(scratch) != 0 || opens_connection(&scratch.packet.headers);
+            let is_rare =
+                is_dropped || is_rare_for_policy(scratch) || opens_connection(&scratch.packet.headers);
             let weight = scratch.sampler.weight(window(), is_rare);
             if weight != 0 {
                 emit_sample(&skb, scratch, weight, is_dropped);
@@ -77,15 +78,36 @@ fn is_reported_here<A: Family>(scratch: &Scratch<A>) -> bool {
 #[inline(always)]
 fn audited<A: Family>(scratch: &Scratch<A>) -> u8 {
     if scratch.reply.return_path == ReturnPath::Peer {
-        scratch.policy.audited as u8
+        scratch.policy.audited
     } else {
         0
     }
 }
 
+/// The value of [`Sample::role`]. Only packets from containers have one.
+#[inline(always)]
+fn role<A: Family>(scratch: &Scratch<A>) -> u8 {
+    if scratch.reply.return_path == ReturnPath::Peer {
+        scratch.policy.role
+    } else {
+        0
+    }
+}
+
+/// Whether the packet creates a flow, or is an audited violation outside of a flow. The later packets of an
+/// audited flow may be bulk traffic.
+#[inline(always)]
+fn is_rare_for_policy<A: Family>(scratch: &Scratch<A>) -> bool {
+    let role = role(scratch);
+    role == Sample::FIRST_REQUEST || (role != Sample::REQUEST && audited(scratch) != 0)
+}
+
 #[inline(always)]
 fn opens_connection<A: Family>(headers: &Headers<A>) -> bool {
-    headers.l4 != 0 && headers.protocol == TCP && headers.opens()
+    let is_ping = headers.protocol == A::ICMP
+        && headers.form != FORM_LATER_FRAGMENT
+        && headers.icmp_type == A::ECHO_REQUEST;
+    headers.l4 != 0 && (is_ping || (headers.protocol == TCP && headers.opens()))
 }
 
 /// The current sampling window. User space advances it.
@@ -104,6 +126,7 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
         dropped: if is_dropped { skb.cb(1) as u8 } else { 0 },
         opens: u8::from(opens_connection(&scratch.packet.headers)),
         audited: audited(scratch),
+        role: role(scratch),
         ..Sample::default()
     };
     if headers.l4 != 0 {

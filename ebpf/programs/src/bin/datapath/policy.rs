@@ -8,8 +8,8 @@ use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
-    OWN_DEDICATED, POLICY_CONFINED, POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey,
-    SEEN, ViolationKey, Workload,
+    OWN_DEDICATED, POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_PROTECTED,
+    POLICY_PROTECTED_AUDIT, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -76,13 +76,15 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
         sender_be: source_be,
         receiver_be: A::default(),
     };
-    if is_restricted_port(&scratch.sender, &scratch.network, &scratch.packet.headers) {
+    let closed_to = port_restriction(&scratch.sender, &scratch.network, &scratch.packet.headers);
+    if closed_to != 0 {
         policy_rules::load_workloads(scratch, 0);
-        return reject(
-            scratch,
-            Decision::deny(DropReason::RestrictedPort),
-            LocalEnds::SENDER,
-        );
+        let is_audited = closed_to & (POLICY_CONFINED | POLICY_PROTECTED) == 0;
+        let decision = Decision::violation(DropReason::RestrictedPort, is_audited);
+        if !is_audited {
+            return reject(scratch, decision, LocalEnds::SENDER);
+        }
+        report(scratch, decision, LocalEnds::SENDER);
     }
     if scratch.sender.policy & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
@@ -101,22 +103,23 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
     verdict
 }
 
-/// Whether the packet is for a published port whose allow list this container must not bypass. The
-/// container's node must check this. At the entry node, the packet has a node's source address, and nodes are
-/// always allowed.
+/// If the packet is for a published port whose allow list this container must not bypass, returns the
+/// `POLICY_` bits that say why. Otherwise returns 0. The container's node must check this. At the entry node,
+/// the packet has a node's source address, and nodes are always allowed.
 #[inline(always)]
-fn is_restricted_port<A: Family>(
+fn port_restriction<A: Family>(
     sender: &SenderScratch<A>,
     network: &NetworkScratch<A>,
     headers: &Headers<A>,
-) -> bool {
-    let scope = sender.policy & (POLICY_CONFINED | POLICY_PROTECTED);
+) -> u32 {
+    let scope =
+        sender.policy & (POLICY_CONFINED | POLICY_PROTECTED | POLICY_CONFINED_AUDIT | POLICY_PROTECTED_AUDIT);
     if scope == 0 {
-        return false;
+        return 0;
     }
     let destination_be = headers.destination_be;
     if destination_be.is_host_placeholder() {
-        return true;
+        return scope;
     }
     let mut key = PublishedKey {
         address: destination_be.address(),
@@ -127,8 +130,12 @@ fn is_restricted_port<A: Family>(
     if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
         key.address = Default::default();
     }
-    unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|closed_to| closed_to & scope != 0)
-        && policy_rules::is_swarm_address(network, &destination_be.address())
+    let closed_to = unsafe { RESTRICTED_PORTS.get(key) }.map_or(0, |closed_to| closed_to & scope);
+    if closed_to != 0 && policy_rules::is_swarm_address(network, &destination_be.address()) {
+        closed_to
+    } else {
+        0
+    }
 }
 
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
@@ -187,6 +194,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
     if is_request(&scratch.packet.headers) && (is_reply || is_closed(found.value)) {
         return check_untracked(scratch, local);
     }
+    scratch.policy.role = if is_reply { Sample::REPLY } else { Sample::REQUEST };
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
@@ -195,10 +203,11 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
             // packets of both directions reach this check and are rejected.
             return reject(scratch, decision, local);
         }
-        report(scratch, decision, local);
-        found
-            .value
-            .set_decision(scratch.policy.generation, scratch.policy.pattern);
+        let generation = generation_for(scratch, decision);
+        found.value.set_decision(generation, scratch.policy.pattern);
+        if !is_reply {
+            report(scratch, decision, local);
+        }
     }
     if is_reply {
         flows::touch_reverse(&scratch.packet, found);
@@ -209,6 +218,16 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
         flows::touch_forward(&scratch.packet, found);
     }
     Verdict::UNDECIDED
+}
+
+/// The generation that a flow stores with `decision`. An audited violation gets an outdated one, so that each
+/// request is evaluated and reported, just as enforcement would refuse each.
+#[inline(always)]
+fn generation_for<A: Family>(scratch: &Scratch<A>, decision: Decision) -> u32 {
+    scratch
+        .policy
+        .generation
+        .wrapping_sub(u32::from(decision.is_audited()))
 }
 
 /// Infers the server's state in a flow from a segment that the client sends. The server is outside the swarm,
@@ -277,6 +296,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
     let decision = policy_rules::evaluate(scratch, 0);
     if decision != Decision::ALLOW {
         if is_untracked_reply(scratch, decision, local) || multicast_replies::is_reply(scratch, local) {
+            scratch.policy.role = Sample::REPLY;
             return Verdict::UNDECIDED;
         }
         if decision.is_enforced() {
@@ -285,8 +305,13 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
         report(scratch, decision, local);
     }
     if !starts_flow(&scratch.packet.headers, &scratch.policy.client) {
+        if scratch.packet.headers.opens() {
+            scratch.policy.role = Sample::REQUEST;
+        }
         return Verdict::UNDECIDED;
     }
+    scratch.policy.role = Sample::FIRST_REQUEST;
+    let generation = generation_for(scratch, decision);
     scratch.packet.value = FlowValue {
         flags: scratch.policy.direction as u8,
         ..FlowValue::default()
@@ -294,7 +319,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
     scratch
         .packet
         .value
-        .set_decision(scratch.policy.generation, scratch.policy.pattern);
+        .set_decision(generation, scratch.policy.pattern);
     if flows::create(&mut scratch.packet, FLOW_POLICY) {
         Verdict::UNDECIDED
     } else {
@@ -394,7 +419,10 @@ fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalE
 #[inline(always)]
 fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) {
     if decision != Decision::ALLOW && local.has_sender() {
-        scratch.policy.audited = decision.reason_number();
+        // Keep the first violation, at which enforcement would stop.
+        if scratch.policy.audited == 0 {
+            scratch.policy.audited = decision.reason_number() as u8;
+        }
         count(scratch, decision);
     }
 }

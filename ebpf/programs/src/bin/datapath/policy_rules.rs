@@ -88,8 +88,10 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
         if has_egress_rules {
             egress = egress_violation;
         }
-        if scratch.policy.client.flags & (Workload::CONFINED | Workload::PROXY) == Workload::CONFINED {
-            egress = egress.stricter(Decision::deny(DropReason::Isolated));
+        let client = &scratch.policy.client;
+        if client.has(Workload::CONFINED | Workload::CONFINED_AUDIT) && !client.has(Workload::PROXY) {
+            let is_audited = !client.has(Workload::CONFINED);
+            egress = egress.stricter(Decision::violation(DropReason::Isolated, is_audited));
         }
     }
     egress.stricter(evaluate_ingress(scratch, port))

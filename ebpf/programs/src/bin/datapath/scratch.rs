@@ -192,7 +192,9 @@ pub struct PolicyScratch<A> {
     /// 1 if the packet must get `REPLY_ONLY_MARK`.
     pub is_reply_only: u32,
     /// The drop reason that a rule in audit mode would have caused, or 0. `flow_monitor.rs` reports it.
-    pub audited: u32,
+    pub audited: u8,
+    /// The value of `Sample::role`.
+    pub role: u8,
 }
 
 /// The scratch data of `multicast.rs` and `multicast_replies.rs`.

@@ -87,6 +87,7 @@ fn flow_sample(source: &str, destination: &str, network: u32) -> FlowSample {
         dropped: None,
         refuses: false,
         opens: false,
+        is_reply: None,
         audited: None,
         packets: 1,
         bytes: 60,

@@ -1,0 +1,197 @@
+//! Tests the labels that are suggested for observed traffic.
+
+use skep_model::policy_rules::parse_ingress;
+
+use super::*;
+
+fn end(service: &str, address: &str, port: u16) -> FlowEnd {
+    FlowEnd {
+        service: service.to_string(),
+        address: address.to_string(),
+        port,
+        ..FlowEnd::default()
+    }
+}
+
+#[test]
+fn an_enforced_label_stays_enforced() {
+    let mut suggestions = Suggestions::default();
+    suggestions.add(&Flow {
+        from: end("web", "10.0.1.2", 40_000),
+        to: end("db", "10.0.1.3", 5432),
+        protocol: "tcp".to_string(),
+        ..Flow::default()
+    });
+    let rule = |label: &str, allows: &str, audit| PolicyEntry {
+        name: "db".to_string(),
+        label: label.to_string(),
+        allows: allows.to_string(),
+        audit,
+        ..PolicyEntry::default()
+    };
+    for (audits_from, audits_egress, expected) in [
+        (false, false, ["web,backup", "internet", "false"]),
+        (false, true, ["web,backup", "none", "egress"]),
+        (true, false, ["web:5432/tcp", "internet", "from"]),
+        (true, true, ["web:5432/tcp", "none", "true"]),
+    ] {
+        let current = [
+            rule(INGRESS_LABEL, "web,\n backup", audits_from),
+            rule(EGRESS_LABEL, "internet", audits_egress),
+        ];
+        let text = suggestions.format(Some("db"), &current);
+        let values: Vec<&str> = text.split('"').skip(1).step_by(2).collect();
+        assert_eq!(values, expected);
+    }
+}
+
+#[test]
+fn requests_become_valid_labels() {
+    let web = end("web", "10.0.1.2", 40_000);
+    let db = end("db", "10.0.1.3", 5432);
+    let api = FlowEnd {
+        name: "api.example.com".to_string(),
+        ..end("", "203.0.113.7", 443)
+    };
+    let mut suggestions = Suggestions::default();
+    for (from, to, dropped) in [
+        (&web, &db, ""),
+        (&db, &web, ""),
+        (&web, &api, ""),
+        (&web, &end("", "203.0.113.8", 80), ""),
+        (&web, &end("", "fd00::7", 25), ""),
+        (&web, &end("", "169.254.1.53", 53), ""),
+        (&web, &end("", "239.255.255.250", 1900), ""),
+        (&web, &end("", "255.255.255.255", 1900), ""),
+        (&end("blog", "10.0.1.4", 40_000), &db, "IngressRule"),
+    ] {
+        suggestions.add(&Flow {
+            from: from.clone(),
+            to: to.clone(),
+            protocol: "tcp".to_string(),
+            dropped: dropped.to_string(),
+            ..Flow::default()
+        });
+    }
+    let from = label_value(&suggestions.0["db"].clients);
+    let out = label_value(&suggestions.0["web"].destinations);
+    assert_eq!(from, "web:5432/tcp");
+    assert_eq!(out, "api.example.com:443/tcp,[fd00::7]:25/tcp,internet:80/tcp");
+    assert!(parse_ingress(&from).is_ok() && parse_egress(&out).is_ok());
+    assert!(
+        suggestions
+            .format(Some("web"), &[])
+            .contains("skep.network.from: \"none\"")
+    );
+}
+
+fn from_web(protocol: &str, port: u16, to: FlowEnd) -> Flow {
+    Flow {
+        from: end("web", "10.0.1.2", port),
+        to,
+        protocol: protocol.to_string(),
+        ..Flow::default()
+    }
+}
+
+fn query(name: &str) -> Flow {
+    let to = FlowEnd {
+        name: name.to_string(),
+        ..FlowEnd::default()
+    };
+    from_web("dns", 0, to)
+}
+
+fn suggest(flows: &[Flow]) -> Suggestions {
+    let mut suggestions = Suggestions::default();
+    for flow in flows {
+        suggestions.add(flow);
+    }
+    suggestions
+}
+
+#[test]
+fn every_kind_of_outgoing_request_gets_an_entry() {
+    let outside = |port| end("", "192.168.7.1", port);
+    let two_names = FlowEnd {
+        name: "b.test".to_string(),
+        other_names: vec!["a.test".to_string()],
+        ..outside(443)
+    };
+    let floating = FlowEnd {
+        is_swarm_address: true,
+        ..end("", "203.0.113.9", 443)
+    };
+    let tracked = |is_reply, flow: Flow| Flow {
+        is_reply: Some(is_reply),
+        ..flow
+    };
+    let ping = from_web("icmp", 0, outside(0));
+    for (flows, expected) in [
+        (
+            vec![query("a.test"), from_web("tcp", 40_000, two_names)],
+            "a.test:443/tcp,b.test:443/tcp",
+        ),
+        (vec![query("a.test")], "a.test:53/udp"),
+        (
+            vec![Flow {
+                unresolved: true,
+                ..query("a.test")
+            }],
+            "none",
+        ),
+        (vec![from_web("tcp", 40_000, floating)], "203.0.113.9:443/tcp"),
+        (vec![from_web("udp", 123, outside(123))], "192.168.7.1:123/udp"),
+        (vec![from_web("udp", 53, outside(5000))], "none"),
+        (
+            vec![tracked(false, from_web("udp", 53, outside(51_820)))],
+            "192.168.7.1:51820/udp",
+        ),
+        (vec![tracked(true, from_web("udp", 51_820, outside(53)))], "none"),
+        (
+            vec![Flow {
+                opens: true,
+                ..ping.clone()
+            }],
+            "192.168.7.1",
+        ),
+        (vec![ping], "none"),
+    ] {
+        let suggestions = suggest(&flows);
+        let observed = suggestions.0.get("web");
+        let label = observed.map_or_else(|| NONE.to_string(), |web| label_value(&web.destinations));
+        assert_eq!(label, expected, "{flows:?}");
+    }
+}
+
+#[test]
+fn a_hidden_name_needs_an_entry_but_a_ping_to_a_virtual_ip_does_not() {
+    let mut hidden = query("db");
+    hidden.to.service = "db".to_string();
+    let ping = Flow {
+        opens: true,
+        ..from_web("icmp", 0, end("db", "10.0.1.3", 0))
+    };
+    let suggestions = suggest(&[hidden, ping]);
+    assert_eq!(label_value(&suggestions.0["db"].clients), "web:53/udp");
+}
+
+#[test]
+fn traffic_without_an_entry_is_listed() {
+    let restricted = Flow {
+        rule: format!("{} of db", allow_list::LABEL),
+        ..from_web("tcp", 40_000, end("db", "192.168.7.1", 5432))
+    };
+    let names = [
+        "*.example.com",
+        "10.0.0.1",
+        "internet",
+        "a.test:22",
+        "1.0.0.10.in-addr.arpa",
+    ];
+    for flow in names.map(query).into_iter().chain([restricted]) {
+        let text = suggest(&[flow]).format(Some("web"), &[]);
+        assert!(text.contains("# no entry is suggested"), "{text}");
+        assert!(text.contains("skep.network.egress: \"none\""), "{text}");
+    }
+}
