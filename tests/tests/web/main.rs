@@ -13,6 +13,7 @@ mod fixture;
 mod load_balancer;
 mod networks;
 mod policy;
+mod policy_audit;
 mod routes;
 mod traefik_stacks;
 mod updates_under_load;
@@ -33,6 +34,7 @@ fn main() -> ExitCode {
         traefik_stacks::TESTS,
         networks::TESTS,
         policy::TESTS,
+        policy_audit::TESTS,
         load_balancer::TESTS,
         dashboard_browser::TESTS,
         certificates::TESTS,
