@@ -3,6 +3,7 @@
 
 mod audit;
 mod model;
+mod refused;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};

@@ -55,9 +55,6 @@ fn deliver_to_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict
     if count > MAX_RECEIVERS as u32 || !take_quota(scratch, count) {
         return Verdict::drop(DropReason::MulticastLimit);
     }
-    if scratch.sender.policy & POLICY_OVERLAY != 0 && !multicast_replies::record_query(scratch) {
-        return Verdict::drop(DropReason::FlowTableFull);
-    }
     scratch.multicast.pending = 0;
     let context = skb.raw();
     let shared = &mut *scratch;
@@ -67,11 +64,16 @@ fn deliver_to_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict
         offer(&mut Skb::new(context), shared, ifindex);
         Continue(())
     });
-    match scratch.multicast.pending {
-        0 => Verdict::drop(DropReason::NoReceiver),
-        // `into_peer` would mark the packet as unicast, and the receiver might then answer it with an error.
-        ifindex => out_of(skb, ifindex),
+    if scratch.multicast.pending == 0 {
+        return Verdict::drop(DropReason::NoReceiver);
     }
+    // Record only a query that has a receiver, so that refused queries evict no others. No reply can come
+    // earlier, because the copies wait in this CPU's backlog until the program ends.
+    if scratch.sender.policy & POLICY_OVERLAY != 0 && !multicast_replies::record_query(scratch) {
+        return Verdict::drop(DropReason::FlowTableFull);
+    }
+    // `into_peer` would mark the packet as unicast, and the receiver might then answer it with an error.
+    out_of(skb, scratch.multicast.pending)
 }
 
 global! {

@@ -245,14 +245,12 @@ fn separate_direct_flow<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
         _ => return Verdict::PASS,
     }
     packet.read_clock();
+    packet.new_flow_vip_be = A::default();
     if result == Search::Free || continue_flow(packet) == 0 {
         if !opens {
             return Verdict::PASS;
         }
-        packet.value.task = packet.headers.tuple.destination_be.address();
-        if !create_flow(packet) {
-            return Verdict::refuse(DropReason::FlowTableFull);
-        }
+        packet.new_flow_vip_be = A::of(&packet.key.server);
     }
     packet.to = Tuple {
         source_port_be: packet.key.client_port_be,

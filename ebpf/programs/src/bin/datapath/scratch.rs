@@ -55,6 +55,9 @@ pub struct PacketScratch<A> {
     pub fragment: FragmentKey,
     /// The current time in seconds. It is valid only after [`Self::read_clock`].
     pub now_s: u32,
+    /// The VIP in the key of the flow that the packet opens if network policy allows it, or zero. `vip.rs`
+    /// creates that flow.
+    pub new_flow_vip_be: A,
 }
 
 impl<A> PacketScratch<A> {

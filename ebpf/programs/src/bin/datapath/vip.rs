@@ -28,14 +28,15 @@ const MAX_ATTEMPTS: u32 = 8;
 
 global! {
     /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends. Sets
-    /// `scratch.packet.to` and returns [`Verdict::UNDECIDED`], unless the packet gets a response or is
-    /// dropped.
-    pub fn select_task(skb, scratch, backends: u32) -> Verdict = find_or_create_flow
+    /// `scratch.packet.to` and `scratch.packet.new_flow_vip_be`, and returns [`Verdict::UNDECIDED`], unless
+    /// the packet gets a response or is dropped.
+    pub fn select_task(skb, scratch, backends: u32) -> Verdict = find_flow_or_pick
 }
 
 #[inline(always)]
-fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
+fn find_flow_or_pick<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Verdict {
     scratch.packet.read_clock();
+    scratch.packet.new_flow_vip_be = A::default();
     let headers = &scratch.packet.headers;
     if headers.protocol == A::ICMP
         && headers.form == FORM_UNFRAGMENTED
@@ -92,10 +93,7 @@ fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backe
         _ => match pick(packet, &scratch.network, backends) {
             task_be if task_be.is_none() => return Verdict::refuse(DropReason::NoBackend),
             task_be => {
-                packet.value.task = task_be.address();
-                if !port_collisions::create_flow(packet) {
-                    return Verdict::refuse(DropReason::FlowTableFull);
-                }
+                packet.new_flow_vip_be = A::of(&packet.key.server);
                 set_forward(packet, task_be);
             }
         },
@@ -256,7 +254,31 @@ fn end(key: &FlowKey) {
     }
 }
 
-/// Rewrites the packet to `scratch.packet.to`, and sends it.
+global! {
+    /// Creates the flow that translates the packet to `scratch.packet.to`. Returns 0 if the table is full.
+    fn open_flow(scratch) -> u32 = set_key_and_create
+}
+
+#[inline(always)]
+fn set_key_and_create<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+    let packet = &mut scratch.packet;
+    let (client_be, client_port_be) = (packet.headers.tuple.source_be, packet.to.source_port_be);
+    let (vip_be, port_be) = (packet.new_flow_vip_be, packet.to.destination_port_be);
+    // The policy check has overwritten the key.
+    flows::set_vip_key(
+        packet,
+        &scratch.network,
+        client_be,
+        client_port_be,
+        vip_be,
+        port_be,
+    );
+    packet.value.task = packet.to.destination_be.address();
+    u32::from(port_collisions::create_flow(packet))
+}
+
+/// Rewrites the packet to `scratch.packet.to`, and sends it. Creates a new flow only after the policy check,
+/// because refused packets would otherwise evict the flows of other containers.
 #[inline(never)]
 pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let task_be = scratch.packet.to.destination_be;
@@ -279,6 +301,9 @@ pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) ->
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
+    }
+    if !scratch.packet.new_flow_vip_be.is_none() && open_flow(scratch) == 0 {
+        return Verdict::refuse(DropReason::FlowTableFull);
     }
     let remote = if ifindex == 0 {
         remote_of(&mut scratch.network, node)
