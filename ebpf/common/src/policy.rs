@@ -182,7 +182,7 @@ impl EgressKey {
     }
 }
 
-/// How long a resolved address stays usable after its last DNS response or connection, in seconds. Many
+/// How long a resolved address stays usable after its last DNS response or packet, in seconds. Many
 /// programs cache addresses beyond their TTL (cilium/cilium#14320).
 pub const RESOLVED_LIFETIME_S: u32 = 3600;
 

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use skep_ebpf_common::map_spec::Capacity;
 use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationKey, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
+use crate::core::resolved_addresses::{MAX_ADDRESSES, plan_sweep};
 use crate::io::typed_map::HashTable;
 
-/// The max number of resolved addresses per service and address family. A container could otherwise fill the
-/// map by resolving many names that match a wildcard.
-const MAX_ADDRESSES: usize = 4096;
+/// The max number of resolved addresses of all services.
+const CAPACITY: usize = match maps::RESOLVED.spec.capacity {
+    Capacity::Fixed(entries) => entries as usize,
+    _ => panic!("RESOLVED has a fixed capacity"),
+};
 /// The interval between routine removals of expired addresses.
 const SWEEP_INTERVAL_S: u32 = 600;
 
@@ -45,7 +49,8 @@ impl ResolvedAddresses {
         let now_s = now.as_secs() as u32;
         let key = EgressKey::new(service, address(ip));
         let count = self.counts.get(&key.subject).copied().unwrap_or(0);
-        if now_s >= self.next_sweep_s || count >= MAX_ADDRESSES {
+        let total: usize = self.counts.values().sum();
+        if now_s >= self.next_sweep_s || count >= MAX_ADDRESSES || total >= CAPACITY {
             self.sweep(now_s)?;
         }
         let mut value = match self.map.get(&key)? {
@@ -65,30 +70,13 @@ impl ResolvedAddresses {
         Ok(self.map.insert(key, value)?)
     }
 
-    /// Removes the expired addresses. If a service has reached `MAX_ADDRESSES`, removes at least a quarter of
-    /// its addresses, starting with those that expire first. Open connections are not affected.
+    /// Removes old addresses, and makes room for new ones. Open connections are not affected.
     fn sweep(&mut self, now_s: u32) -> Result<(), DatapathError> {
-        let mut by_subject: BTreeMap<u64, Vec<(u32, EgressKey)>> = BTreeMap::new();
-        for (key, value) in self.map.entries()? {
-            by_subject
-                .entry(key.subject)
-                .or_default()
-                .push((value.expires_s, key));
+        let sweep = plan_sweep(self.map.entries()?, CAPACITY, now_s);
+        for key in &sweep.removed {
+            self.map.remove(key)?;
         }
-        self.counts.clear();
-        for (subject, mut entries) in by_subject {
-            entries.sort_unstable();
-            let expired = entries.partition_point(|(expires_s, _)| *expires_s < now_s);
-            let excess = if entries.len() >= MAX_ADDRESSES {
-                entries.len() / 4
-            } else {
-                0
-            };
-            for (_, key) in entries.drain(..expired.max(excess)) {
-                self.map.remove(&key)?;
-            }
-            self.counts.insert(subject, entries.len());
-        }
+        self.counts = sweep.counts;
         self.next_sweep_s = now_s + SWEEP_INTERVAL_S;
         Ok(())
     }

@@ -4,16 +4,16 @@
 mod audit;
 mod model;
 mod refused;
+mod resolved;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
-use std::time::Duration;
 
 use skep_ebpf_loader::*;
 
 use crate::lab::Lab;
 use crate::packets::{ACK, Frame, ICMP, SYN, TCP, UDP, icmp_error};
-use crate::single_packets::{OUTSIDE, container_frame};
+use crate::single_packets::container_frame;
 use crate::workloads::{APP, IO_TIMEOUT, app, assert_refused, fetch, ping, serve};
 
 /// The containers of [`lab`]. Each is a service of its own.
@@ -331,49 +331,6 @@ fn router_does_not_bypass_rules() {
         send(&mut lab, BLOG, &from_behind.bytes()),
         Some(DropReason::IngressRule)
     );
-}
-
-#[test]
-fn a_resolved_address_expires_only_for_new_connections() {
-    const PATTERN: u64 = 7;
-    let mut lab = lab(Lab::with_passive_peer(), 0);
-    set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
-    allow(&mut lab, WEB, PATTERN, 443);
-    lab.sync();
-    let refused = Some(DropReason::EgressRule);
-    let dial = |lab: &mut Lab, source_port, port, flags| {
-        send(
-            lab,
-            WEB,
-            &frame(WEB, source_port, OUTSIDE, port, TCP, flags).bytes(),
-        )
-    };
-    assert_eq!(dial(&mut lab, 40_000, 443, SYN), refused);
-    let mut resolved = lab.nodes[0].with(|d| d.resolved_addresses()).expect("a map");
-    let now = Datapath::now().expect("a clock");
-    resolved
-        .admit(identity(WEB), PATTERN, OUTSIDE.into(), 1, now)
-        .expect("admit");
-    assert_eq!(dial(&mut lab, 40_000, 443, SYN), None);
-    assert_eq!(dial(&mut lab, 40_000, 80, SYN), refused);
-
-    assert_eq!(dial(&mut lab, 40_000, 443, ACK), None);
-
-    // A later response removes the expired address. An unrelated change has all flows evaluated again.
-    let later = now + Duration::from_secs(2 * 3600);
-    resolved
-        .admit(identity(BLOG), PATTERN, OUTSIDE.into(), 1, later)
-        .expect("admit");
-    let flows = lab.nodes[0].with(|d| d.flow_tables()).expect("flow tables");
-    flows.collect(later).expect("collect");
-    protect_db(&mut lab);
-    lab.sync();
-    assert_eq!(dial(&mut lab, 40_001, 443, SYN), refused);
-    assert_eq!(dial(&mut lab, 40_000, 443, ACK), None);
-
-    lab.tables.policy.rules.clear();
-    lab.sync();
-    assert_eq!(dial(&mut lab, 40_000, 443, ACK), refused);
 }
 
 #[test]

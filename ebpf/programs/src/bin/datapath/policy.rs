@@ -195,6 +195,10 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
         return check_untracked(scratch, local);
     }
     scratch.policy.role = if is_reply { Sample::REPLY } else { Sample::REQUEST };
+    // An address from a DNS rule must not expire while it is in use. One renewal per second is enough.
+    if found.value.last_seen_s != scratch.packet.now_s && !is_reply && !is_closed(found.value) {
+        policy_rules::renew_address(scratch);
+    }
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
@@ -312,6 +316,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
     }
     scratch.policy.role = Sample::FIRST_REQUEST;
     let generation = generation_for(scratch, decision);
+    policy_rules::renew_address(scratch);
     scratch.packet.value = FlowValue {
         flags: scratch.policy.direction as u8,
         ..FlowValue::default()

@@ -168,11 +168,7 @@ fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     if scratch.policy.pattern != 0 && allows(scratch, service, scratch.policy.pattern, port) {
         return 1;
     }
-    // SAFETY: the entry stays readable for this run, and any CPU may write the expiry.
-    let Some(resolved) = RESOLVED
-        .get_ptr_mut(&scratch.policy.destination)
-        .map(|resolved| unsafe { &mut *resolved })
-    else {
+    let Some(resolved) = (unsafe { RESOLVED.get(&scratch.policy.destination) }) else {
         return 0;
     };
     if resolved.expires_s < scratch.packet.now_s {
@@ -181,10 +177,33 @@ fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     for at in 0..resolved.patterns.len() {
         let pattern = resolved.patterns[at];
         if pattern != 0 && allows(scratch, service, pattern, port) {
-            resolved.expires_s = resolved.expires_s.max(scratch.packet.now_s + RESOLVED_LIFETIME_S);
             scratch.policy.pattern = pattern;
             return 1;
         }
+    }
+    0
+}
+
+global! {
+    /// Extends the lifetime of the packet's destination in `RESOLVED`, even if it has expired. The packet
+    /// must come from the client of a flow. Always returns 0.
+    pub fn renew_address(scratch) -> u32 = extend_lifetime
+}
+
+#[inline(always)]
+fn extend_lifetime<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+    let path = &scratch.policy.path;
+    if path.destination_be == path.receiver_be {
+        return 0;
+    }
+    let Some(client) = (unsafe { WORKLOADS.get(endpoint_key(scratch.network.vni, path.sender_be)) }) else {
+        return 0;
+    };
+    scratch.policy.destination = EgressKey::new(client.service, path.destination_be.address());
+    if let Some(resolved) = RESOLVED.get_ptr_mut(&scratch.policy.destination) {
+        // SAFETY: the entry stays readable for this run, and any CPU may write the expiry.
+        let expires_s = unsafe { &mut (*resolved).expires_s };
+        *expires_s = (*expires_s).max(scratch.packet.now_s + RESOLVED_LIFETIME_S);
     }
     0
 }
