@@ -9,6 +9,7 @@ const DROP: u32 = 0x100;
 const REPLIED: u32 = 0x200;
 const REFUSE: u32 = 0x400;
 const REPORT_MTU: u32 = 0x800;
+const RESET_PEER: u32 = 0x1000;
 /// The mask of the bits that hold the drop reason.
 const REASON: u32 = 0x3f;
 
@@ -55,6 +56,18 @@ impl Verdict {
     #[inline(always)]
     pub(crate) const fn drop_or_refuse(reason: u32, is_refused: bool) -> Self {
         Self((if is_refused { REFUSE } else { DROP }) | (reason & REASON))
+    }
+
+    /// Makes a refusal reset the packet's receiver too. A silent drop stays unchanged.
+    #[inline(always)]
+    pub const fn with_peer_reset(self) -> Self {
+        Self(self.0 | if self.0 & REFUSE != 0 { RESET_PEER } else { 0 })
+    }
+
+    /// Whether the verdict is a refusal from [`Self::with_peer_reset`].
+    #[inline(always)]
+    pub const fn resets_peer(self) -> bool {
+        self.0 & RESET_PEER != 0
     }
 
     /// The verdict for a refused packet whose buffer now carries the reply.
@@ -114,6 +127,16 @@ mod tests {
                 assert_eq!(verdict.reason_number(), reason as u32);
             }
         }
+    }
+
+    #[test]
+    fn only_a_refusal_resets_the_peer() {
+        let reason = DropReason::IngressRule;
+        let refusal = Verdict::refuse(reason).with_peer_reset();
+        assert!(refusal.resets_peer() && refusal.needs_reply());
+        assert!(!Verdict::refuse(reason).resets_peer());
+        assert_eq!(refusal.unreplied(), Verdict::drop(reason));
+        assert_eq!(Verdict::drop(reason).with_peer_reset(), Verdict::drop(reason));
     }
 
     #[test]

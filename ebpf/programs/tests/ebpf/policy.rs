@@ -4,6 +4,7 @@
 mod audit;
 mod model;
 mod refused;
+mod resets;
 mod resolved;
 
 use std::io::{ErrorKind, Read, Write};
@@ -134,13 +135,15 @@ fn transfer(mut from: &TcpStream, mut to: &TcpStream) {
     to.read_exact(&mut [0]).expect("read");
 }
 
-fn assert_reset(mut stream: &TcpStream) {
-    stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-    stream.write_all(b"x").expect("write");
-    assert_eq!(
-        stream.read(&mut [0]).expect_err("reset").kind(),
-        ErrorKind::ConnectionReset
-    );
+/// Sends a byte from one end of a connection, and expects a reset at both ends.
+fn assert_reset(mut from: &TcpStream, mut to: &TcpStream) {
+    from.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+    to.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+    // A delayed ACK may have caused the reset already.
+    let sent = from.write_all(b"x").and_then(|()| from.read(&mut [0]));
+    for result in [sent, to.read(&mut [0])] {
+        assert_eq!(result.expect_err("reset").kind(), ErrorKind::ConnectionReset);
+    }
 }
 
 #[test]
@@ -186,11 +189,11 @@ fn a_new_rule_ends_only_the_connections_that_it_forbids() {
     let mut lab = lab(Lab::new(2), 1);
     lab.sync();
     let [web, db_for_web] = connect(&lab, WEB, DB, DB_PORT);
-    let [blog, _db_for_blog] = connect(&lab, BLOG, DB, 81);
+    let [blog, db_for_blog] = connect(&lab, BLOG, DB, 81);
     let [db, blog_for_db] = connect(&lab, DB, BLOG, 80);
     protect_db(&mut lab);
     lab.sync();
-    assert_reset(&blog);
+    assert_reset(&blog, &db_for_blog);
     // The server speaks first, in a connection that no flow knows.
     transfer(&blog_for_db, &db);
     transfer(&db, &blog_for_db);
@@ -199,8 +202,7 @@ fn a_new_rule_ends_only_the_connections_that_it_forbids() {
 
     lab.tables.policy.rules.clear();
     lab.sync();
-    assert_reset(&db_for_web);
-    assert_reset(&web);
+    assert_reset(&db_for_web, &web);
     transfer(&blog_for_db, &db);
 }
 

@@ -33,6 +33,7 @@ mod multicast;
 mod multicast_replies;
 mod neighbour;
 mod overlay;
+mod peer_reset;
 mod policy;
 mod policy_rules;
 mod port_collisions;

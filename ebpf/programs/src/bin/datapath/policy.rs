@@ -22,6 +22,7 @@ use crate::flows;
 use crate::global_functions::global;
 use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
 use crate::multicast_replies;
+use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
 use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
 use crate::skb::Skb;
@@ -202,15 +203,20 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
-        if decision.is_enforced() {
-            // The changed rules forbid the connection. Keep its flow anyway: as long as the flow exists, the
-            // packets of both directions reach this check and are rejected.
+        if !decision.is_enforced() {
+            let generation = generation_for(scratch, decision);
+            found.value.set_decision(generation, scratch.policy.pattern);
+            if !is_reply {
+                report(scratch, decision, local);
+            }
+        } else if is_closed(found.value) {
             return reject(scratch, decision, local);
-        }
-        let generation = generation_for(scratch, decision);
-        found.value.set_decision(generation, scratch.policy.pattern);
-        if !is_reply {
-            report(scratch, decision, local);
+        } else if !is_bare_reset(&scratch.packet.headers) {
+            // The changed rules forbid the connection. Only one reset may still pass, which closes the flow.
+            // As long as the flow exists, the other packets of both directions are rejected.
+            return reject(scratch, decision, local).with_peer_reset();
+        } else {
+            mark_forbidden_reset(scratch);
         }
     }
     if is_reply {
@@ -304,11 +310,15 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
             return Verdict::UNDECIDED;
         }
         if decision.is_enforced() {
-            return reject(scratch, decision, local);
+            return reject_untracked(scratch, decision, local);
         }
         report(scratch, decision, local);
     }
-    if !starts_flow(&scratch.packet.headers, &scratch.policy.client) {
+    if !starts_flow(
+        &scratch.packet.headers,
+        &scratch.policy.path,
+        &scratch.policy.client,
+    ) {
         if scratch.packet.headers.opens() {
             scratch.policy.role = Sample::REQUEST;
         }
@@ -333,9 +343,9 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
 }
 
 /// Whether to create a flow for an allowed packet, with the packet's sender as the client. A TCP connection
-/// that is already open gets a flow too, if its ports show that the sender is the client.
+/// that is already open gets a flow too, if its ports or a VIP show that the sender is the client.
 #[inline(always)]
-fn starts_flow<A: Family>(headers: &Headers<A>, client: &Workload) -> bool {
+fn starts_flow<A: Family>(headers: &Headers<A>, path: &Path<A>, client: &Workload) -> bool {
     if headers.form == FORM_ERROR || headers.form == FORM_LATER_FRAGMENT {
         return false;
     }
@@ -343,7 +353,8 @@ fn starts_flow<A: Family>(headers: &Headers<A>, client: &Workload) -> bool {
         TCP if headers.opens() => true,
         TCP => {
             headers.tcp_flags & (TCP_RST | TCP_FIN) == 0
-                && is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
+                && (is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
+                    || is_for_vip(headers, path))
         }
         protocol if protocol == A::ICMP => headers.icmp_type == A::ECHO_REQUEST,
         // A datagram from a server port to an ephemeral port may be a reply. With `TRACKED_LATE`, the request
@@ -360,6 +371,12 @@ fn starts_flow<A: Family>(headers: &Headers<A>, client: &Workload) -> bool {
 fn is_client_and_server(client_port_be: u16, server_port_be: u16) -> bool {
     u16::from_be(client_port_be) >= FIRST_EPHEMERAL_PORT
         && u16::from_be(server_port_be) < FIRST_EPHEMERAL_PORT
+}
+
+/// Whether a container has sent the packet to a VIP.
+#[inline(always)]
+fn is_for_vip<A: Family>(headers: &Headers<A>, path: &Path<A>) -> bool {
+    path.destination_be != headers.destination_be && !path.sender_be.is_none()
 }
 
 /// Whether the packet is probably a reply in an allowed connection that has no flow entry. This is checked
@@ -384,18 +401,12 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
         scratch.policy.is_reply_only = u32::from(is_reply && decision.is_enforced());
         return is_reply;
     }
-    // The segment may belong to a connection that was opened before policy applied to the container (flag
-    // `TRACKED_LATE`). Only the container's own node knows that flag, so other nodes assume that it is set.
-    // Allowing the segment is safe, because it cannot open a connection.
-    let may_be_older = if is_egress {
-        path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
-    } else {
-        !local.has_receiver() || scratch.policy.server.has(Workload::TRACKED_LATE)
-    };
-    let tuple = &headers.tuple;
+    // Allowing the segment is safe, because it cannot open a connection. Its source port proves nothing,
+    // because servers also listen on ephemeral ports, such as gRPC's 50051.
     if !is_tcp_reply
-        || !may_be_older
-        || !is_client_and_server(tuple.destination_port_be, tuple.source_port_be)
+        || u16::from_be(headers.tuple.destination_port_be) < FIRST_EPHEMERAL_PORT
+        || is_for_vip(headers, path)
+        || !may_be_older(scratch, decision, local)
     {
         return false;
     }
@@ -406,6 +417,47 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
     // reports the violation for the packet's own direction.
     policy_rules::load_workloads(scratch, 0);
     false
+}
+
+/// Whether the packet may belong to a connection that was opened before policy applied to the container (flag
+/// `TRACKED_LATE`). Only the container's own node knows that flag, so other nodes assume that it is set.
+#[inline(always)]
+fn may_be_older<A: Family>(scratch: &Scratch<A>, decision: Decision, local: LocalEnds) -> bool {
+    let policy = &scratch.policy;
+    if decision.violates(DropReason::EgressRule) {
+        policy.path.destination_be == policy.path.receiver_be && policy.client.has(Workload::TRACKED_LATE)
+    } else {
+        !local.has_receiver() || policy.server.has(Workload::TRACKED_LATE)
+    }
+}
+
+global! {
+    /// Rejects a packet without a flow. If its connection may be older than the policy, resets both ends.
+    fn reject_untracked(scratch, decision: Decision, local: LocalEnds) -> Verdict = reject_or_pass_reset
+}
+
+#[inline(always)]
+fn reject_or_pass_reset<A: Family>(
+    scratch: &mut Scratch<A>,
+    decision: Decision,
+    local: LocalEnds,
+) -> Verdict {
+    // No reset goes to the outside, because a container could send data in its sequence number.
+    if scratch.policy.path.receiver_be.is_none() || !may_be_older(scratch, decision, local) {
+        return reject(scratch, decision, local);
+    }
+    if is_bare_reset(&scratch.packet.headers) {
+        mark_forbidden_reset(scratch);
+        return Verdict::UNDECIDED;
+    }
+    reject(scratch, decision, local).with_peer_reset()
+}
+
+/// Marks a reset that passes against the rules as a reply. As a request, it would make `skep flows --suggest`
+/// propose a rule for the forbidden connection.
+#[inline(always)]
+fn mark_forbidden_reset<A: Family>(scratch: &mut Scratch<A>) {
+    scratch.policy.role = Sample::REPLY;
 }
 
 #[inline(always)]

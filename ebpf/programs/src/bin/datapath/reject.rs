@@ -18,7 +18,7 @@ use crate::maps::{mesh_vni, node};
 use crate::scratch::{QUOTED_FRAGMENT, ReplyScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{into_peer, out_of, to_mesh_node};
-use crate::{mesh, transmit_vxlan};
+use crate::{mesh, peer_reset, transmit_vxlan};
 
 /// The number of bytes that an ICMP error quotes: the IP header and 8 bytes of the transport header.
 const QUOTED: usize = 28;
@@ -41,6 +41,10 @@ global! {
 
 #[inline(always)]
 fn make_and_send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Verdict) -> Verdict {
+    // After a failure, the sender retransmits its segment, which repeats the attempt.
+    if refusal.resets_peer() && peer_reset::send(skb, scratch) == 0 {
+        return refusal.unreplied();
+    }
     let is_made = if refusal == Verdict::TOO_BIG {
         make_too_big(skb, scratch)
     } else {

@@ -1,0 +1,102 @@
+//! Tests that a new rule resets both ends of the connections that it forbids, and no others.
+
+use std::net::{IpAddr, Ipv6Addr, TcpListener, TcpStream};
+
+use skep_ebpf_loader::*;
+
+use super::{
+    BLOG, DB, DB_PORT, DB_VIP, WEB, address, address_v6, assert_reset, frame, lab, protect_db, send,
+    set_flags, transfer,
+};
+use crate::lab::Lab;
+use crate::packets::{ACK, Frame, RST, SYN, TCP};
+use crate::single_packets::OUTSIDE;
+use crate::workloads::IO_TIMEOUT;
+
+/// A server port in the range of ephemeral ports.
+const GRPC_PORT: u16 = 50_051;
+
+/// Connects to each address of `DB`, starting with its VIP. Returns the client's and the server's ends.
+fn connect_to_db(lab: &Lab, client: usize, port: u16) -> [[TcpStream; 2]; 3] {
+    let listener = lab.containers[DB]
+        .space
+        .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)));
+    let listener = listener.expect("listen");
+    [
+        IpAddr::V4(DB_VIP),
+        IpAddr::V4(address(DB)),
+        IpAddr::V6(address_v6(DB)),
+    ]
+    .map(|to| {
+        let stream = lab.containers[client]
+            .space
+            .run(|| TcpStream::connect_timeout(&(to, port).into(), IO_TIMEOUT));
+        [stream.expect("connect"), listener.accept().expect("accept").0]
+    })
+}
+
+#[test]
+fn isolation_keeps_the_connections_of_the_gateway_and_resets_both_ends_of_others() {
+    let mut lab = lab(Lab::new(2), 1);
+    lab.sync();
+    let allowed = connect_to_db(&lab, WEB, GRPC_PORT);
+    let forbidden = [DB_PORT, GRPC_PORT + 1].map(|port| connect_to_db(&lab, BLOG, port));
+    set_flags(&mut lab, WEB, Workload::ISOLATED | Workload::GATEWAY);
+    set_flags(&mut lab, BLOG, Workload::ISOLATED);
+    set_flags(&mut lab, DB, Workload::ISOLATED);
+    lab.sync();
+    for [client, server] in &allowed {
+        transfer(server, client);
+        transfer(client, server);
+        transfer(server, client);
+    }
+    for [client, server] in forbidden.iter().flatten() {
+        assert_reset(client, server);
+    }
+}
+
+#[test]
+fn a_removed_rule_resets_both_ends_whichever_sends() {
+    let mut lab = lab(Lab::with_passive_peer(), 0);
+    protect_db(&mut lab);
+    lab.sync();
+    let client_sends = connect_to_db(&lab, WEB, DB_PORT);
+    let server_sends = connect_to_db(&lab, WEB, DB_PORT);
+    lab.tables.policy.rules.clear();
+    lab.sync();
+    for [client, server] in &client_sends {
+        assert_reset(client, server);
+    }
+    for [client, server] in &server_sends {
+        assert_reset(server, client);
+    }
+}
+
+#[test]
+fn resets_do_not_carry_data_around_the_rules() {
+    let mut lab = lab(Lab::with_passive_peer(), 0);
+    protect_db(&mut lab);
+    set_flags(&mut lab, BLOG, Workload::EGRESS_RULES);
+    lab.sync();
+    for flags in [SYN, ACK] {
+        let segment = frame(WEB, 40_000, address(DB), DB_PORT, TCP, flags);
+        assert_eq!(send(&mut lab, WEB, &segment.bytes()), None);
+    }
+    lab.tables.policy.rules.clear();
+    lab.sync();
+    let (ingress, egress) = (Some(DropReason::IngressRule), Some(DropReason::EgressRule));
+    // Only the first empty reset of a known connection passes.
+    for (container, to, payload, expected) in [
+        (BLOG, OUTSIDE, "", egress),
+        (BLOG, address(DB), "", ingress),
+        (WEB, address(DB), "data", ingress),
+        (WEB, address(DB), "", None),
+        (WEB, address(DB), "", ingress),
+    ] {
+        let reset = Frame {
+            payload: payload.into(),
+            ..frame(container, 40_000, to, DB_PORT, TCP, RST)
+        };
+        assert_eq!(send(&mut lab, container, &reset.bytes()), expected, "{reset:?}");
+    }
+}
