@@ -186,13 +186,19 @@ impl EgressKey {
 /// programs cache addresses beyond their TTL (cilium/cilium#14320).
 pub const RESOLVED_LIFETIME_S: u32 = 3600;
 
+/// See [`ResolvedValue::patterns`].
+pub const RULE_PATTERNS: usize = 8;
+
 /// The value of `RESOLVED`: an address that the node's DNS server has returned to a service.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct ResolvedValue {
-    /// The identities of the DNS patterns whose names resolved to this address, newest first. Unused slots
-    /// are 0. The allowed ports are looked up in `RULES`, so removing a pattern's rule takes effect at once.
-    pub patterns: [u64; 4],
+    /// The identities of the DNS patterns whose names resolved to this address. Unused slots are 0. The
+    /// allowed ports are looked up in `RULES`, so adding or removing a pattern's rule takes effect at once.
+    ///
+    /// The first [`RULE_PATTERNS`] slots are for patterns that had a rule at the time of the response. The
+    /// others are for patterns that a later rule may have. Both parts start with their newest pattern.
+    pub patterns: [u64; 2 * RULE_PATTERNS],
     /// The time after which no new connection is allowed, in seconds of CLOCK_MONOTONIC.
     pub expires_s: u32,
     pub pad: u32,
@@ -247,5 +253,5 @@ pub fn is_public(address: Address) -> bool {
 const _: () = assert!(size_of::<Workload>() == 24);
 const _: () = assert!(size_of::<Ports>() == 96);
 const _: () = assert!(size_of::<EgressKey>() == 24);
-const _: () = assert!(size_of::<ResolvedValue>() == 40);
+const _: () = assert!(size_of::<ResolvedValue>() == 136);
 const _: () = assert!(size_of::<ViolationKey>() == 24);

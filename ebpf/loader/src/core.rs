@@ -6,7 +6,8 @@
 //! to a kernel without BTF. `task_list_history` versions the task lists, and `flow_routes` finds displaced
 //! flows. `uplink_map` lists the interfaces on which outside traffic arrives. `link_local` adds the
 //! containers' link-local addresses, and `multicast` lists the receivers of broadcast and multicast.
-//! `resolved_addresses` shares the map of resolved addresses among services.
+//! `resolved_addresses` shares the map of resolved addresses among services. `policy_transition` keeps
+//! allowed traffic flowing while rules are replaced.
 
 pub mod backend_rows;
 pub mod btf_fallback;
@@ -19,6 +20,7 @@ pub mod local_addresses;
 pub mod map_contents;
 pub mod multicast;
 pub mod policy;
+pub mod policy_transition;
 pub mod port_groups;
 pub mod resolved_addresses;
 pub mod slot_allocator;

@@ -38,6 +38,7 @@ use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 use crate::core::local_addresses::local_addresses;
 use crate::core::map_contents::{Contents, contents, network_order};
 use crate::core::policy::{Actual, EgressNetworks};
+use crate::core::policy_transition;
 use crate::core::slot_allocator::ArrayContents;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::cgroup::Group;
@@ -214,8 +215,12 @@ impl Datapath {
         let mut desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
         let egress_networks = self.add_policy(&mut desired, tables);
         let local = local_addresses(tables, self.config.mesh_address);
-        self.maps.egress_networks.add(&egress_networks)?;
+        let both = policy_transition::egress_networks(&self.maps.egress_networks.actual, &egress_networks);
+        self.maps.egress_networks.add(&both)?;
+        let both = policy_transition::rules(&self.maps.contents.rules.actual, &desired.rules);
+        let rules = std::mem::replace(&mut desired.rules, both);
         report.written += self.add(&desired, tables)?;
+        desired.rules = rules;
         // Remove obsolete policy rules before the remaining steps, so that an error in one of those steps
         // cannot leave such a rule in force.
         report.removed += self.prune_policy(&desired, &egress_networks)?;
@@ -258,12 +263,15 @@ impl Datapath {
         egress_networks
     }
 
-    /// Removes the rules that no longer apply, and then makes the programs re-evaluate open connections.
+    /// Removes the rules and ports that no longer apply, and then makes the programs re-evaluate open
+    /// connections.
     fn prune_policy(
         &mut self,
         desired: &Contents,
         egress_networks: &EgressNetworks,
     ) -> Result<usize, DatapathError> {
+        self.maps.contents.rules.add(&desired.rules)?;
+        self.maps.egress_networks.add(egress_networks)?;
         let removed = self.maps.contents.rules.prune(&desired.rules)?;
         self.maps.egress_networks.prune(egress_networks)?;
         if self.is_policy_dirty {

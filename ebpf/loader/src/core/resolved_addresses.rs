@@ -21,7 +21,7 @@ pub struct Sweep {
 
 /// Removes the addresses that expired long ago. A service that has reached [`MAX_ADDRESSES`] loses a quarter
 /// of them. If the map is full, the services with the most addresses free an eighth of it. Each service
-/// loses its least recently used addresses.
+/// loses its least recently used addresses, but first those that are expired or that no rule has named.
 pub fn plan_sweep(entries: Vec<(EgressKey, ResolvedValue)>, capacity: usize, now_s: u32) -> Sweep {
     let is_full = entries.len() >= capacity;
     let mut sweep = Sweep::default();
@@ -46,11 +46,24 @@ pub fn plan_sweep(entries: Vec<(EgressKey, ResolvedValue)>, capacity: usize, now
         };
         let kept = quota.min(share);
         let excess = own.len() - kept;
-        own.sort_by_key(|(_, value)| value.expires_s);
+        own.sort_by_key(|(_, value)| {
+            (
+                value.expires_s >= now_s && value.patterns[0] != 0,
+                value.expires_s,
+            )
+        });
         sweep.removed.extend(own[..excess].iter().map(|(key, _)| *key));
         sweep.counts.insert(subject, kept);
     }
     sweep
+}
+
+/// Puts a pattern into the first slot. If the pattern is new, the last one is lost.
+pub fn move_to_front(slots: &mut [u64], pattern: u64) {
+    let at = slots.iter().position(|slot| *slot == pattern);
+    let end = at.map_or(slots.len(), |at| at + 1);
+    slots[..end].rotate_right(1);
+    slots[0] = pattern;
 }
 
 #[cfg(test)]
@@ -83,6 +96,22 @@ mod tests {
         assert_eq!(sweep.counts, BTreeMap::from([(1, 3072), (2, 4095)]));
         let oldest: Vec<EgressKey> = entries(1, 1024).into_iter().map(|(key, _)| key).collect();
         assert_eq!(sweep.removed, oldest);
+    }
+
+    #[test]
+    fn an_address_of_a_rule_outlives_newer_ones_without_a_rule() {
+        let mut all = entries(1, 4096);
+        all[0].1.patterns[0] = 7;
+        let key = all[0].0;
+        assert!(!plan_sweep(all, 65_536, 0).removed.contains(&key));
+    }
+
+    #[test]
+    fn the_least_recently_resolved_pattern_is_lost() {
+        let mut slots = [1, 2, 3];
+        move_to_front(&mut slots, 3);
+        move_to_front(&mut slots, 4);
+        assert_eq!(slots, [4, 3, 1]);
     }
 
     #[test]

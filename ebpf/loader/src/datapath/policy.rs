@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use skep_ebpf_common::map_spec::Capacity;
-use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationKey, maps};
+use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, RULE_PATTERNS, ResolvedValue, ViolationKey, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
-use crate::core::resolved_addresses::{MAX_ADDRESSES, plan_sweep};
+use crate::core::resolved_addresses::{MAX_ADDRESSES, move_to_front, plan_sweep};
 use crate::io::typed_map::HashTable;
 
 /// The max number of resolved addresses of all services.
@@ -46,8 +46,40 @@ impl ResolvedAddresses {
         ttl_s: u32,
         now: Duration,
     ) -> Result<(), DatapathError> {
+        self.update(EgressKey::new(service, address(ip)), ttl_s, now, |value| {
+            move_to_front(&mut value.patterns[..RULE_PATTERNS], pattern);
+        })
+    }
+
+    /// Like [`Self::admit`], for all `patterns` that match a resolved name, with or without a rule. If the
+    /// service gets a rule for one of them later, its connections to `ip` go on.
+    ///
+    /// # Errors
+    /// When the map cannot be read or written.
+    pub fn remember(
+        &mut self,
+        service: u64,
+        patterns: &[u64],
+        ip: IpAddr,
+        ttl_s: u32,
+        now: Duration,
+    ) -> Result<(), DatapathError> {
+        self.update(EgressKey::new(service, address(ip)), ttl_s, now, |value| {
+            for pattern in patterns.iter().rev() {
+                move_to_front(&mut value.patterns[RULE_PATTERNS..], *pattern);
+            }
+        })
+    }
+
+    /// Creates or renews an entry, and changes its patterns.
+    fn update(
+        &mut self,
+        key: EgressKey,
+        ttl_s: u32,
+        now: Duration,
+        change: impl FnOnce(&mut ResolvedValue),
+    ) -> Result<(), DatapathError> {
         let now_s = now.as_secs() as u32;
-        let key = EgressKey::new(service, address(ip));
         let count = self.counts.get(&key.subject).copied().unwrap_or(0);
         let total: usize = self.counts.values().sum();
         if now_s >= self.next_sweep_s || count >= MAX_ADDRESSES || total >= CAPACITY {
@@ -60,10 +92,7 @@ impl ResolvedAddresses {
                 ResolvedValue::default()
             }
         };
-        if !value.patterns.contains(&pattern) {
-            value.patterns.rotate_right(1);
-            value.patterns[0] = pattern;
-        }
+        change(&mut value);
         value.expires_s = value
             .expires_s
             .max(now_s.saturating_add(ttl_s.max(RESOLVED_LIFETIME_S)));

@@ -6,6 +6,7 @@ mod model;
 mod refused;
 mod resets;
 mod resolved;
+mod sequences;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};

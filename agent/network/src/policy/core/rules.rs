@@ -34,7 +34,7 @@ fn stack_identity(name: &str) -> u64 {
     hash64(&format!("stack/{name}"))
 }
 
-fn pattern_identity(pattern: &str) -> u64 {
+pub(super) fn pattern_identity(pattern: &str) -> u64 {
     hash64(&format!("dns/{pattern}"))
 }
 

@@ -9,6 +9,7 @@ use skep_ebpf_loader::{Datapath, DatapathError, ResolvedAddresses};
 use tokio::sync::broadcast;
 
 use crate::policy::core::dns_event::DnsEvent;
+use crate::policy::core::name_patterns::patterns_of;
 
 /// How many events are queued for `skep flows`. When the queue is full, the oldest events are lost.
 const EVENT_QUEUE_SIZE: usize = 256;
@@ -41,11 +42,28 @@ impl DnsObserver {
         }
         Ok(())
     }
+
+    /// Records the name for later rules, so that replacing `internet` or a wildcard with the name itself
+    /// disturbs no traffic.
+    fn remember(&self, resolved: &ResolvedName<'_>) -> Result<(), DatapathError> {
+        // A container without egress rules has no identity in the DNS server.
+        if resolved.service == 0 {
+            return Ok(());
+        }
+        let patterns = patterns_of(resolved.name);
+        let now = Datapath::now()?;
+        let mut addresses = self.addresses.lock();
+        for (address, ttl_s) in resolved.addresses {
+            addresses.remember(resolved.service, &patterns, *address, *ttl_s, now)?;
+        }
+        Ok(())
+    }
 }
 
 impl Observer for DnsObserver {
     fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), Box<dyn Error>> {
-        Ok(self.admit(resolved)?)
+        self.admit(resolved)?;
+        Ok(self.remember(resolved)?)
     }
 
     fn on_answered(&self, query: &dyn Fn() -> DnsEvent) {

@@ -222,7 +222,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
     if is_reply {
         flows::touch_reverse(&scratch.packet, found);
     } else {
-        if found.value.pattern() != 0 {
+        if found.value.pattern() != 0 || scratch.policy.path.receiver_be.is_none() {
             infer_reply_state(&scratch.packet.headers, found.value);
         }
         flows::touch_forward(&scratch.packet, found);
@@ -241,8 +241,8 @@ fn generation_for<A: Family>(scratch: &Scratch<A>, decision: Decision) -> u32 {
 }
 
 /// Infers the server's state in a flow from a segment that the client sends. The server is outside the swarm,
-/// and the data plane does not see its segments. Without this function, a connection that a DNS rule allowed
-/// would never count as established, and would break when the resolved address expires.
+/// and the data plane does not see its segments. Without this function, the connection would never count as
+/// established. It would lose its flow while it is idle, and could break when the resolved address expires.
 #[inline(always)]
 fn infer_reply_state<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) {
     let flags = headers.tcp_flags;
