@@ -4,7 +4,7 @@
 //! - `violation` names the rules that refuse a query.
 //! - `message` parses queries and writes replies.
 //! - `reply_cache` caches this server's replies.
-//! - `relay` inspects the messages that are forwarded.
+//! - `route` chooses where a query is forwarded, and `relay` inspects the forwarded messages.
 //! - `resolv_conf` finds the upstream servers.
 //! - `external_quota` limits the queries of clients outside the swarm.
 
@@ -15,4 +15,5 @@ pub(crate) mod message;
 pub(crate) mod relay;
 pub(crate) mod reply_cache;
 pub mod resolv_conf;
+pub(crate) mod route;
 pub mod violation;

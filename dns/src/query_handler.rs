@@ -15,6 +15,7 @@ use tracing::{debug, warn};
 use crate::core::egress::{self, Egress};
 use crate::core::message::{Action, Request, Transport, name_text, respond};
 use crate::core::relay::{RawQuery, address_records, is_success};
+use crate::core::route::Route;
 use crate::core::violation::Rule;
 use crate::egress_observer::{AnsweredQuery, Observer, ResolvedName};
 use crate::io::upstream::{Upstream, forward};
@@ -81,6 +82,8 @@ pub struct PendingQuery {
 struct Relay {
     observer: Option<Arc<dyn Observer>>,
     egress: Option<Arc<Egress>>,
+    /// Whether the client cannot have chosen the response's addresses. Only such a response opens them.
+    is_trusted: bool,
 }
 
 impl Relay {
@@ -91,7 +94,7 @@ impl Relay {
             return response;
         };
         let name = name_text(request.query());
-        let egress = self.egress.as_deref();
+        let egress = self.egress.as_deref().filter(|_| self.is_trusted);
         let patterns: Vec<u64> = egress.iter().flat_map(|egress| egress.matching(&name)).collect();
         let resolved = ResolvedName {
             name: &name,
@@ -178,10 +181,13 @@ impl QueryHandler {
             Action::Forward(request, query) => (request, query),
         };
         let entry = table.clients.get(&client.to_canonical());
-        let resolver = entry.and_then(|entry| entry.resolver.as_ref());
+        let route = entry.map_or(Route::NodeServers, |entry| {
+            Route::of(entry, &name_text(request.query()))
+        });
         let relay = Relay {
             observer: self.observer.clone(),
             egress: entry.and_then(|entry| entry.egress.clone()),
+            is_trusted: route.is_trusted() && !query.has_answers(),
         };
         let permit = self.upstream.admit(client);
         if permit.is_evicted() {
@@ -194,7 +200,7 @@ impl QueryHandler {
             request,
             query,
             transport,
-            targets: self.upstream.targets(resolver),
+            targets: self.upstream.targets(route),
             relay,
             counts: Arc::clone(&self.counts),
             permit,

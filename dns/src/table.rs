@@ -31,6 +31,9 @@ pub struct Client {
     /// The name server that is queried from inside the client's container. It replaces the node's upstreams
     /// for names that are not in the table.
     pub resolver: Option<ContainerResolver>,
+    /// The name servers of the client's service that the node can query. They replace `resolver` for the
+    /// names in the client's egress rules. If there are none, the node's upstreams do.
+    pub name_servers: Vec<SocketAddr>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
     /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in

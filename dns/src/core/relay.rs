@@ -52,6 +52,11 @@ impl RawQuery {
         &self.bytes
     }
 
+    /// Whether the query has records in its answer section. Some servers copy them into an error response.
+    pub fn has_answers(&self) -> bool {
+        self.bytes[6..8] != [0, 0]
+    }
+
     /// Returns the same query with another id.
     pub fn with_id(&self, id: u16) -> Self {
         let mut query = self.clone();

@@ -22,9 +22,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::core::message::Transport;
 use crate::core::relay::{RawQuery, is_server_failure};
+use crate::core::route::Route;
 use crate::io::tcp_framing::round_trip_tcp;
 use crate::io::upstream_socket::Target;
-use crate::table::ContainerResolver;
 
 #[cfg(test)]
 mod tests;
@@ -76,12 +76,14 @@ impl Upstream {
         self.limiter.acquire(client)
     }
 
-    /// Returns the servers for a client, in order. The client's own `resolver` replaces the node's servers.
-    pub fn targets(&self, resolver: Option<&ContainerResolver>) -> Vec<Target> {
-        if let Some(resolver) = resolver {
-            return vec![Target::Container(resolver.clone())];
-        }
-        let servers = self.servers.borrow();
+    /// Returns the servers of a route, in order.
+    pub fn targets(&self, route: Route<'_>) -> Vec<Target> {
+        let node_servers = self.servers.borrow();
+        let servers = match route {
+            Route::NodeServers => node_servers.as_slice(),
+            Route::ServiceServers(servers) => servers,
+            Route::Container(resolver) => return vec![Target::Container(resolver.clone())],
+        };
         let others = servers.iter().filter(|server| **server != self.local_addr);
         others.copied().map(Target::Host).collect()
     }

@@ -161,8 +161,14 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
     let words: Vec<&str> = arguments.first()?.split_whitespace().collect();
     let mut table = Vec::new();
     for pair in words.chunks_exact(2) {
-        let address: Ipv4Addr = pair[1].parse().map_err(|error| format!("{}: {error}", pair[1]))?;
-        table.push((query(pair[0], A, [0, 0])?[12..].to_vec(), address));
+        let address: IpAddr = pair[1].parse().map_err(|error| format!("{}: {error}", pair[1]))?;
+        let (kind, octets) = match address {
+            IpAddr::V4(address) => (A, address.octets().to_vec()),
+            IpAddr::V6(address) => (AAAA, address.octets().to_vec()),
+        };
+        let mut record = vec![0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 5, 0, octets.len() as u8];
+        record.extend(octets);
+        table.push((query(pair[0], kind, [0, 0])?[12..].to_vec(), record));
     }
     // Binds to one address. Otherwise a response could leave from another address of the machine.
     let address = arguments.value("--listen").unwrap_or("0.0.0.0");
@@ -195,9 +201,8 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
             0,
         ];
         response.extend_from_slice(question);
-        if let Some((_, address)) = found {
-            response.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
-            response.extend_from_slice(&address.octets());
+        if let Some((_, record)) = found {
+            response.extend_from_slice(record);
         }
         socket
             .send_to(&response, client)

@@ -14,6 +14,7 @@ mod load_balancer;
 mod networks;
 mod policy;
 mod policy_audit;
+mod policy_bypasses;
 mod routes;
 mod traefik_stacks;
 mod updates_under_load;
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         networks::TESTS,
         policy::TESTS,
         policy_audit::TESTS,
+        policy_bypasses::TESTS,
         load_balancer::TESTS,
         dashboard_browser::TESTS,
         certificates::TESTS,

@@ -8,6 +8,7 @@ use crate::address::Address;
 use crate::container_spec::Driver;
 use crate::copy_on_write::Shared;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::netip;
 use crate::object::{NetworkAttachment, TaskState};
 use crate::open_enum::{OpenEnum, enum_accessors};
 use crate::policy::{EGRESS_LABEL, WorkloadAssignment};
@@ -83,8 +84,10 @@ impl TaskAssignment {
     /// Whether the task needs Docker's DNS resolver, because it has custom name servers or is on a network
     /// whose names only Docker can resolve.
     pub fn needs_docker_resolver(&self) -> bool {
-        let dns = self.spec.container.dns.as_ref();
-        dns.is_some_and(|dns| !dns.nameservers.is_empty()) || self.has_node_local_network()
+        // The Engine gets only valid servers. Without any, its resolver would forward queries from the host's
+        // namespace, where no egress rule applies.
+        let mut servers = self.spec.container.dns.iter().flat_map(|dns| &dns.nameservers);
+        servers.any(|server| !server.is_empty() && netip::is_addr(server)) || self.has_node_local_network()
     }
 
     /// Whether the task's DNS queries must follow the container's own routes. This is true for a container

@@ -9,10 +9,12 @@
 //! not reach each other through it. `container_table/compose.rs` has the exceptions for Compose services.
 //!
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
-//! container. That resolver also knows the `--dns` servers and the names on the node's local networks.
+//! container. That resolver also knows the `--dns` servers and the names on the node's local networks. The
+//! names in egress rules are the exception (`dns/src/core/route.rs`).
 
 mod compose;
 mod entry;
+mod name_servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -21,8 +23,8 @@ use std::sync::Arc;
 
 use skep_dns::{Client, ContainerResolver, Egress, OwnNames, StartingTask, Table, Zone};
 use skep_model::{
-    Address, Assignments, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment, NetworkId,
-    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
+    Address, Assignments, DnsConfig, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment,
+    NetworkId, ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
 };
 
 use self::entry::{ips, key};
@@ -74,6 +76,7 @@ struct Container<'a> {
     /// Whether to query Docker's resolver in the container. That resolver may know more names than the node's
     /// DNS servers.
     uses_docker_resolver: bool,
+    dns: Option<&'a DnsConfig>,
     /// Whether the container has `NET_ADMIN`, and so may run a VPN. If the node forwarded such a container's
     /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
@@ -98,6 +101,7 @@ impl<'a> TableBuilder<'a> {
             let container = Container {
                 attachments: task.networks.iter().collect(),
                 uses_docker_resolver: task.needs_docker_resolver(),
+                dns: task.spec.container.dns.as_ref(),
                 has_net_admin: task.routes_own_dns(),
                 workload: task.workload.as_ref(),
                 // A removed service has no rules any more, but its tasks must stay confined.
@@ -225,7 +229,9 @@ impl<'a> TableBuilder<'a> {
             // network namespace. This is not done if the container has egress rules, because those rules may
             // block the queries on their way from the container to the node's name servers.
             let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
+            let name_servers = name_servers::reachable_from_node(container.dns, &networks);
             let client = Client {
+                name_servers,
                 identities: container.workload.map(rules::identities).unwrap_or_default(),
                 egress: egress.map(Arc::new),
                 networks: networks

@@ -46,7 +46,7 @@ impl DnsObserver {
     /// Records the name for later rules, so that replacing `internet` or a wildcard with the name itself
     /// disturbs no traffic.
     fn remember(&self, resolved: &ResolvedName<'_>) -> Result<(), DatapathError> {
-        // A container without egress rules has no identity in the DNS server.
+        // The container has no egress rules, or could have forged the response.
         if resolved.service == 0 {
             return Ok(());
         }

@@ -1,0 +1,11 @@
+//! Tests that containers find no way around network policy, at ports of both publish modes and in both
+//! address families.
+
+mod forged_dns;
+mod scene;
+
+use skep_tests::suite::{Test, slow};
+
+use super::fixture::Fixture;
+
+pub const TESTS: &[Test<Fixture>] = &[slow("forged_dns_responses_open_no_address", forged_dns::run)];
