@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use ipnet::IpNet;
+use skep_ebpf_loader::Protocol;
 
-use crate::core::ports::ranges;
+use crate::core::ports::{Port, protocol_name, ranges};
 
 /// Returns the commands that delete a table if it exists. `table` includes the family, as in `inet skep`. The
 /// commands first declare the table, because deleting a missing table is an error.
@@ -46,9 +47,26 @@ pub fn accept_rules<A: Copy + Display + Into<IpNet>>(
     field: &str,
     addresses: &[A],
 ) -> String {
-    let rule = |name: &str| {
+    let rule = |matches: &String| format!("\t\t{condition}{matches} accept\n");
+    address_matches(field, addresses).iter().map(rule).collect()
+}
+
+/// Returns the expressions that match `addresses` in `field` (`saddr` or `daddr`), one for each family.
+pub fn address_matches<A: Copy + Display + Into<IpNet>>(field: &str, addresses: &[A]) -> Vec<String> {
+    let expression = |name: &str| {
         let set = sorted_set(addresses.iter().filter(|address| family(**address) == name))?;
-        Some(format!("\t\t{condition}{name} {field} {set} accept\n"))
+        Some(format!("{name} {field} {set}"))
     };
-    ["ip", "ip6"].into_iter().filter_map(rule).collect()
+    ["ip", "ip6"].into_iter().filter_map(expression).collect()
+}
+
+/// Returns the expressions that match these destination ports, one for each protocol in use.
+pub fn port_matches(ports: &BTreeSet<Port>) -> impl Iterator<Item = String> {
+    [Protocol::Tcp, Protocol::Udp]
+        .into_iter()
+        .filter_map(move |protocol| {
+            let ports = ports.iter().filter(|port| port.protocol == protocol);
+            let numbers = port_set(ports.map(|port| port.number))?;
+            Some(format!("{} dport {numbers}", protocol_name(protocol)))
+        })
 }

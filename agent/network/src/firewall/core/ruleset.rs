@@ -14,7 +14,7 @@ use skep_ebpf_loader::{
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
 use crate::core::endpoint::ConnectedEndpoint;
-use crate::core::nft_syntax::{nft_set, port_set};
+use crate::core::nft_syntax::{nft_set, port_matches, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
@@ -251,7 +251,7 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     let is_confined = is_confined();
     let source = confined_source(inputs.node_index);
     let placeholders = placeholder_range();
-    let refusals: String = port_matches(inputs)
+    let refusals: String = port_matches(inputs.ports)
         .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
         .collect();
     format!(
@@ -354,20 +354,11 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
 /// Rules for the swarm's published ports on the addresses that `destination` matches.
 fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
     let mesh = MESH_ADDRESS;
-    port_matches(inputs)
+    port_matches(inputs.ports)
         .map(|ports| {
             format!("\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {ports} dnat ip to {mesh}\n")
         })
         .collect()
-}
-
-/// Returns the expressions that match the swarm's published ports, one for each protocol in use.
-fn port_matches(inputs: &FirewallInputs<'_>) -> impl Iterator<Item = String> {
-    [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(|protocol| {
-        let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
-        let numbers = port_set(ports.map(|port| port.number))?;
-        Some(format!("{} dport {numbers}", protocol_name(protocol)))
-    })
 }
 
 /// Returns the chains for traffic between the host and its containers' alias addresses on `docker_gwbridge`.
