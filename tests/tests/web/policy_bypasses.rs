@@ -2,10 +2,14 @@
 //! address families.
 
 mod forged_dns;
+mod host_ports;
 mod scene;
 
 use skep_tests::suite::{Test, slow};
 
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[slow("forged_dns_responses_open_no_address", forged_dns::run)];
+pub const TESTS: &[Test<Fixture>] = &[
+    slow("forged_dns_responses_open_no_address", forged_dns::run),
+    slow("confined_containers_never_look_private", host_ports::run),
+];

@@ -1,6 +1,7 @@
 //! Builds the text of the rules, and recognizes the events that report their removal.
 
 pub(crate) mod bans;
+pub(crate) mod confined_host_ports;
 pub(crate) mod conntrack;
 pub(crate) mod docker_user;
 pub mod gwbridge_rules;

@@ -21,7 +21,7 @@ use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 /// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";
 /// Matches packets to any address of this host.
-const TO_HOST: &str = "fib daddr type local";
+pub const TO_HOST: &str = "fib daddr type local";
 
 #[derive(Debug, Clone)]
 pub struct FirewallInputs<'a> {
@@ -239,7 +239,7 @@ fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
 
 /// Matches the packets of a confined container to a node or a floating IP. A container is *confined* if it is
 /// on an isolated network or has egress rules.
-fn is_confined() -> String {
+pub fn is_confined() -> String {
     format!("meta mark {CONFINED_MARK:#x}")
 }
 
@@ -270,7 +270,7 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
 /// The address is in 198.18.0.0/15 (RFC 2544). That range is reserved but not private, so an allow list of
 /// private ranges does not admit it. Each node has its own address, because the mesh distinguishes flows by
 /// their source.
-fn confined_source(node_index: u32) -> Ipv4Addr {
+pub fn confined_source(node_index: u32) -> Ipv4Addr {
     const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
     const COUNT: u32 = 1 << 17;
     Ipv4Addr::from_bits(FIRST.to_bits() + node_index % COUNT)
@@ -412,7 +412,7 @@ pub fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4A
 
 /// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the
 /// nft expression that matches the destination for ports bound to 0.0.0.0.
-fn port_rules(
+pub fn port_rules(
     inputs: &FirewallInputs<'_>,
     wildcard: &str,
     target: impl Fn(&ConnectedEndpoint) -> Ipv4Addr,

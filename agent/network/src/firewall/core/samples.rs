@@ -20,7 +20,7 @@ use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
-use crate::firewall::core::{docker_user, notrack};
+use crate::firewall::core::{confined_host_ports, docker_user, notrack};
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -128,7 +128,7 @@ fn host_script() -> String {
         },
         target: NODE_V6,
     });
-    script(&FirewallInputs {
+    let mut inputs = FirewallInputs {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
         locals: vec![&container],
@@ -142,7 +142,10 @@ fn host_script() -> String {
             + &source_port_remap::chains(&source_port_tables())
             + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables())
             + &ipv6_hairpin::chains(&BTreeSet::from(ports), &allow_list_tables()),
-    })
+    };
+    let confined = confined_host_ports::chains(&inputs, &Assignments::default(), &allow_list_tables());
+    inputs.extra_chains += &confined;
+    script(&inputs)
 }
 
 /// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a
@@ -210,6 +213,7 @@ fn allow_list_tables() -> Tables {
             addresses: networks.to_vec(),
             ..UplinkEntry::default()
         }],
+        node_addresses: networks.into(),
         floating_ips,
         ..Tables::default()
     }
@@ -282,6 +286,7 @@ mod tests {
             "dnat to jhash ip saddr",
             "ct original zone set",
             "dup to",
+            "ip6 hoplimit 160-200 ip6 saddr { 2001:db8::2 }",
             "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

@@ -17,7 +17,7 @@ use crate::datapath::core::tables;
 use crate::dns::core::container_table;
 use crate::dns::io::host_settings;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
-use crate::firewall::core::{docker_user, stale_flows};
+use crate::firewall::core::{confined_host_ports, docker_user, stale_flows};
 use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
@@ -400,7 +400,7 @@ impl NetworkReconciler {
         let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
         ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
-        let inputs = FirewallInputs {
+        let mut inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
             locals: locals.values().collect(),
@@ -415,6 +415,8 @@ impl NetworkReconciler {
                 + &host_ports_ipv6::chain(&ipv6_forwards, tables)
                 + &ipv6_hairpin::chains(&ipv6_ports, tables),
         };
+        let confined = confined_host_ports::chains(&inputs, assignments, tables);
+        inputs.extra_chains += &confined;
         let user_rules = *values.docker_user.read(run);
         let script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
         in_force(self.features.firewall.sync(script).await)?;

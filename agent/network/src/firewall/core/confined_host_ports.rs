@@ -1,0 +1,197 @@
+//! Firewall rules for connections from confined containers to host-mode ports. As in the routing mesh, the
+//! server must see [`confined_source`] as the client, and not an address of a node or a bridge. If the
+//! firewall cannot translate a connection in that way, it refuses the connection.
+//!
+//! A connection to another node is masqueraded, and loses its packet mark. The container's node therefore
+//! gives the packets an unusual TTL, from which the server's node restores the mark. The TTL passes routers
+//! and NAT. Whoever forges it only loses privileges.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use skep_ebpf_loader::{CONFINED_MARK, Tables};
+use skep_model::{Assignments, PublishMode, TaskAssignment, address_ports, predefined_name};
+
+use crate::core::constants::RESOLVER;
+use crate::core::nft_syntax::{accept_rules, address_matches, family, nft_set, port_matches};
+use crate::core::ports::{Port, PortRecord, ports_in_mode};
+use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source, is_confined, port_rules};
+use crate::links::core::interfaces::ENDPOINT_GROUP;
+
+/// The TTL or hop limit with which a confined container's packets leave for another node. Common operating
+/// systems use 64, 128 or 255.
+const SENT_TTL: u8 = 200;
+/// The lowest value with which [`SENT_TTL`] is recognized, after 40 routers.
+const MIN_RECEIVED_TTL: u8 = 160;
+
+/// Returns the chains. A node without host ports needs only some of them.
+pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &Tables) -> String {
+    let is_confined = is_confined();
+    let source = confined_source(inputs.node_index);
+    // nft has no empty sets, and no interface has the index 0.
+    let open = nft_set([0].iter().chain(&inputs.open_bridges));
+    let mut text = format!(
+        "\tchain skep_confined_forward {{
+\t\ttype filter hook forward priority filter - 1; policy accept;
+\t\t{is_confined} meta nfproto ipv6 ct status dnat ct state new counter reject
+\t\t{is_confined} meta nfproto ipv4 ip ttl set {SENT_TTL}
+\t\t{is_confined} meta nfproto ipv6 ip6 hoplimit set {SENT_TTL}
+\t}}
+\tchain skep_confined_host_source {{
+\t\ttype nat hook postrouting priority srcnat - 3; policy accept;
+\t\t{is_confined} oifgroup {ENDPOINT_GROUP} snat ip to {source}
+\t\t{is_confined} meta oifkind \"bridge\" oif != {open} ct status dnat snat ip to {source}
+\t}}
+"
+    );
+    let ports = host_ports(inputs, assignments);
+    if !ports.is_empty() {
+        text += &remote_clients_chain(tables);
+        text += &dnat_chains(inputs);
+        text += &proxy_chain(&ports);
+    }
+    text
+}
+
+/// The ports that lead to containers on this node. A task on the host's network counts as a process of the
+/// host.
+fn host_ports(inputs: &FirewallInputs<'_>, assignments: &Assignments) -> BTreeSet<Port> {
+    let is_on_host_network = |task: &TaskAssignment| {
+        let mut networks = task.networks.iter();
+        networks.any(|network| predefined_name(&network.network_id) == Some("host"))
+    };
+    let records = inputs.locals.iter().flat_map(|local| &local.ports);
+    let records = records.filter(|record| !record.host_ip.is_loopback());
+    let mut ports: BTreeSet<Port> = records.map(PortRecord::port).collect();
+    for task in assignments.tasks.values() {
+        if !is_on_host_network(task) {
+            let bound = address_ports::external(&task.spec.container);
+            ports.extend(ports_in_mode(&task.ports, PublishMode::Host));
+            ports.extend(ports_in_mode(&bound, PublishMode::Host));
+        }
+    }
+    ports
+}
+
+/// Returns the chain that marks the connections of other nodes' confined containers. It checks the source,
+/// because an outside client must not be able to hide its address.
+fn remote_clients_chain(tables: &Tables) -> String {
+    let nodes = tables.node_addresses.iter().copied();
+    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = nodes.partition(IpAddr::is_ipv4);
+    let mut rules = String::new();
+    for (ttl, nodes) in [("ip ttl", v4), ("ip6 hoplimit", v6)] {
+        for from_node in address_matches("saddr", &nodes) {
+            rules += &format!(
+                "\t\t{ttl} {MIN_RECEIVED_TTL}-{SENT_TTL} {from_node} ct state new {TO_HOST} meta mark set {CONFINED_MARK:#x}\n"
+            );
+        }
+    }
+    format!(
+        "\tchain skep_confined_remote {{
+\t\ttype filter hook prerouting priority mangle + 1; policy accept;
+{rules}\t}}
+"
+    )
+}
+
+/// Returns the chains that send a confined container's connections to the server's own address. Other local
+/// clients are sent to its alias, but the data plane accepts only the host's addresses as sources there.
+fn dnat_chains(inputs: &FirewallInputs<'_>) -> String {
+    let dedicated = Vec::from_iter(inputs.dedicated.iter().map(|entry| IpAddr::V4(entry.address)));
+    let dedicated = accept_rules("", "daddr", &dedicated);
+    // A marked packet from `docker_gwbridge` is for the host, also if it is addressed to a network's gateway.
+    let from_alias = inputs.gwbridge.map(|bridge| format!("iif {}", bridge.ifindex));
+    let to_public = inputs
+        .public_address
+        .map(|public| format!("{} daddr {public}", family(public)));
+    let mut to_host = String::new();
+    for condition in [from_alias, to_public, Some(TO_HOST.to_string())]
+        .into_iter()
+        .flatten()
+    {
+        to_host += &format!("\t\t{condition} goto skep_confined_ports\n");
+    }
+    let ports = port_rules(inputs, "", |local| local.address);
+    format!(
+        "\tchain skep_confined_ports {{
+{ports}\t}}
+\tchain skep_confined_clients {{
+\t\ttype nat hook prerouting priority dstnat - 4; policy accept;
+\t\tmeta mark != {CONFINED_MARK:#x} accept
+\t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
+{dedicated}{to_host}\t}}
+"
+    )
+}
+
+/// Returns the chain that refuses the connections which the firewall has not forwarded. Docker's proxy or
+/// Skep's IPv6 proxy would pass them on from a bridge's address.
+fn proxy_chain(ports: &BTreeSet<Port>) -> String {
+    let is_confined = is_confined();
+    let refusal = |ports: String| format!("\t\t{is_confined} {ports} ct state new counter reject\n");
+    let rules: String = port_matches(ports).map(refusal).collect();
+    format!(
+        "\tchain skep_confined_proxies {{
+\t\ttype filter hook input priority filter - 1; policy accept;
+{rules}\t}}
+"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use skep_model::{NetworkAttachment, PortConfig};
+
+    use super::*;
+
+    /// The chains of a node whose only task has the host port 8090, and is on this network.
+    fn chains_with_task(network_id: &str) -> String {
+        let task = TaskAssignment {
+            ports: vec![PortConfig {
+                published_port: 8090,
+                publish_mode: PublishMode::Host.into(),
+                ..PortConfig::default()
+            }],
+            networks: vec![NetworkAttachment {
+                network_id: network_id.into(),
+                ..NetworkAttachment::default()
+            }],
+            ..TaskAssignment::default()
+        };
+        let inputs = FirewallInputs {
+            ports: &BTreeSet::new(),
+            dedicated: Vec::new(),
+            locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
+            node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
+            data_path_port: 4789,
+            public_address: None,
+            extra_chains: String::new(),
+        };
+        let tables = Tables {
+            node_addresses: [IpAddr::from([192, 0, 2, 2])].into(),
+            ..Tables::default()
+        };
+        chains(&inputs, &Assignments::single(task), &tables)
+    }
+
+    #[test]
+    fn a_task_on_a_bridge_is_not_reached_through_a_proxy() {
+        let text = chains_with_task("0000000000000000000bridge");
+        assert!(
+            text.contains("tcp dport { 8090 } ct state new counter reject"),
+            "{text}"
+        );
+        assert!(text.contains("ip ttl 160-200 ip saddr { 192.0.2.2 }"), "{text}");
+    }
+
+    #[test]
+    fn a_task_on_the_hosts_network_stays_reachable() {
+        let text = chains_with_task("000000000000000000000host");
+        assert!(!text.contains("8090"), "{text}");
+    }
+}
