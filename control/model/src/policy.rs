@@ -64,8 +64,8 @@ pub struct RestrictedPortsAssignment {
     #[prost(message, optional, tag = "3")]
     pub floating_ip: Option<Address>,
     /// Whether ingress rules or isolation protect the service. If so, the ports are closed to all containers
-    /// on overlay networks. Otherwise, they are closed only to containers that are restricted by isolation or
-    /// egress rules.
+    /// on overlay and bridge networks. Otherwise, they are closed only to containers that are restricted by
+    /// isolation or egress rules.
     #[prost(bool, tag = "4")]
     pub is_protected: bool,
     /// Whether `is_protected` would be true if the rules in audit mode were enforced.

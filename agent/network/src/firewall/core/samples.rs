@@ -8,14 +8,14 @@ use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
-    EndpointEntry, FloatingIpEntry, GwbridgeEntry, LocalEndpoint, NodeEntry, Protocol, SourcePortEntry,
-    Tables, UplinkEntry,
+    EndpointEntry, FloatingIpEntry, GwbridgeEntry, LocalEndpoint, NodeEntry, Protocol, RestrictedPort,
+    SourcePortEntry, Tables, UplinkEntry,
 };
 use skep_host::core::address::Interface;
 use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment};
 
-use crate::access::core::allow_lists;
 use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
+use crate::access::core::{allow_lists, bridge_clients};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
@@ -139,6 +139,7 @@ fn host_script() -> String {
         data_path_port: 4789,
         public_address: Some(FLOATING_IP.into()),
         extra_chains: allow_lists::chain(&allow_list_tables())
+            + &bridge_clients::chains(&protected_port_tables(), &BTreeSet::new())
             + &source_port_remap::chains(&source_port_tables())
             + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables())
             + &ipv6_hairpin::chains(&BTreeSet::from(ports), &allow_list_tables()),
@@ -219,6 +220,23 @@ fn allow_list_tables() -> Tables {
     }
 }
 
+/// Returns sample tables with ports that are closed to all containers.
+fn protected_port_tables() -> Tables {
+    let port = |floating_ip| RestrictedPort {
+        protocol: Protocol::Tcp,
+        port: 8090,
+        floating_ip,
+        is_protected: true,
+        audits_protection: false,
+    };
+    let mut tables = allow_list_tables();
+    tables
+        .node_addresses
+        .extend([IpAddr::V4(NODE), IpAddr::V6(NODE_V6)]);
+    tables.policy.restricted_ports = vec![port(None), port(Some(IpAddr::V4(FLOATING_IP)))];
+    tables
+}
+
 /// Returns sample tables with a task that sends from a published UDP port.
 fn source_port_tables() -> Tables {
     let local = LocalEndpoint {
@@ -283,6 +301,7 @@ mod tests {
             "ip saddr { 192.0.2.1 } accept",
             "tcp masquerade to :",
             "iif { 1 } meta l4proto udp masquerade to : udp sport map { 5060 : 5061 }",
+            "tcp dport { 8090 } goto skep_bridge_to_swarm",
             "dnat to jhash ip saddr",
             "ct original zone set",
             "dup to",

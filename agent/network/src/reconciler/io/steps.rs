@@ -7,8 +7,8 @@ use std::sync::Arc;
 use skep_common::watch_channel::publish;
 
 use crate::NetworkError;
-use crate::access::core::allow_lists;
 use crate::access::core::deny_list::{DenyRules, DenyTable};
+use crate::access::core::{allow_lists, bridge_clients};
 use crate::bridges::core::gwbridge::missing_aliases;
 use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
@@ -411,6 +411,7 @@ impl NetworkReconciler {
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
             extra_chains: allow_lists::chain(tables)
+                + &bridge_clients::chains(tables, values.open_bridges.read(run))
                 + &source_port_remap::chains(tables)
                 + &host_ports_ipv6::chain(&ipv6_forwards, tables)
                 + &ipv6_hairpin::chains(&ipv6_ports, tables),
