@@ -21,8 +21,8 @@ macro_rules! with_maps {
                 NODES: HashMap<u32, NodeValue>, 16_384, nodes;
                 /// Maps the outer source address of a VXLAN packet to the index of the sending node.
                 PEERS: HashMap<Address, u32>, 16_384, peers;
-                /// The set of all nodes' known addresses. The value is unused. Unlike [`PEERS`], it grants no
-                /// trust.
+                /// The set of all nodes' known addresses. Unlike [`PEERS`], it grants no trust. The value is
+                /// 1 if only a worker has reported the address.
                 NODE_ADDRESSES: HashMap<Address, u32>, 65_536, node_addresses;
                 NETWORKS: HashMap<u32, NetworkValue>, 16_384, networks;
                 /// The rules of network policy. The capacity is four times the managers' limit on rules

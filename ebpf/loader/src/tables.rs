@@ -60,6 +60,8 @@ pub struct Tables {
     /// Further addresses at which nodes can be reached. Network policy treats these addresses like those in
     /// `nodes`, but packets from these addresses are not trusted.
     pub node_addresses: BTreeSet<IpAddr>,
+    /// The subset of `node_addresses` that only a worker has reported. They may belong to other hosts.
+    pub unconfirmed_addresses: BTreeSet<IpAddr>,
     pub uplinks: Vec<UplinkEntry>,
     /// The node's addresses other than loopback and those of its uplinks. Local sockets reach published ports
     /// at these, too.

@@ -65,8 +65,10 @@ pub fn exemption_warnings(state: &ClusterState, added: &[IpNet]) -> Vec<String> 
     let mut warnings = Vec::new();
     let is_added = |ban: &Ban| added.contains(&ban.network.net());
     for node in state.nodes.values() {
-        let addresses = [&node.address, &node.data_path_address];
-        let mut addresses = addresses.into_iter().filter_map(|text| parse_ip(text));
+        // A worker's advertised address is exempt only if it is also the data path address.
+        let is_exempt = node.raft_id != 0 || node.data_path_address.is_empty();
+        let advertised = parse_ip(&node.address).filter(|_| is_exempt);
+        let mut addresses = advertised.into_iter().chain(parse_ip(&node.data_path_address));
         if let Some(address) = addresses.find(|address| covering(state, (*address).into()).any(is_added)) {
             warnings.push(format!("{address} stays allowed: it is node {}", node_name(node)));
         }

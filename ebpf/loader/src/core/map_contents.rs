@@ -68,6 +68,10 @@ pub fn contents(
     let others = tables.node_addresses.iter().map(|other| address(*other));
     let all = others.chain(contents.peers.keys().copied());
     contents.node_addresses = all.map(|address| (address, 0)).collect();
+    let unconfirmed = tables.unconfirmed_addresses.iter();
+    contents
+        .node_addresses
+        .extend(unconfirmed.map(|other| (address(*other), 1)));
     contents.uplinks = uplinks(tables);
     contents.own_addresses = own_addresses(tables, macs);
     contents.networks = tables

@@ -7,6 +7,7 @@ mod refused;
 mod resets;
 mod resolved;
 mod sequences;
+mod workers;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};

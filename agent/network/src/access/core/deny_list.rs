@@ -14,6 +14,7 @@ use skep_model::{Assignments, DenyList, DenyListChanges};
 use crate::access::core::allow_lists::{base_chain, scoped_ports};
 use crate::core::nft_syntax::{accept_rules, delete_table, family, nft_set};
 use crate::core::ports::{protocol_name, ranges};
+use crate::peers::core::confirmed_addresses::confirmed;
 
 /// The two names that the deny list's nftables table uses in turn. Each includes the table's family (`inet`).
 /// A new table is filled under the unused name, so that the old table stays in force meanwhile.
@@ -36,7 +37,7 @@ impl DenyRules {
         if assignments.deny_list.is_empty() {
             return DenyRules::default();
         }
-        let nodes = assignments.peers.values().flat_map(|peer| peer.addresses());
+        let nodes = confirmed(assignments).into_iter();
         let proxies = assignments.trusted_proxies.values();
         let proxies = proxies.map(|proxy| proxy.network.net());
         DenyRules {
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_of_nodes_and_proxies_are_exempt() {
+    fn confirmed_addresses_of_nodes_and_proxies_are_exempt() {
         let mut assignments = Assignments::single(PeerAssignment {
             underlay: "10.0.0.1".to_string(),
             local_address: "10.0.0.2".parse().ok(),
@@ -238,7 +239,7 @@ mod tests {
         assignments.deny_list = sample_rules(&["10.0.0.0/8"]).list;
         assert_eq!(
             format!("{:?}", DenyRules::new(&assignments).exempt),
-            "{10.0.0.1/32, 10.0.0.2/32, 10.0.0.3/32, 10.1.0.0/16, fd00::4/128}"
+            "{10.0.0.1/32, 10.1.0.0/16, fd00::4/128}"
         );
     }
 }

@@ -16,6 +16,7 @@ use crate::encryption::core::tunnel::encrypted_mtu;
 use crate::links::core::interfaces::network_mtu;
 use crate::overlay::core::backends::Backends;
 use crate::overlay::core::router_containers;
+use crate::peers::core::confirmed_addresses::confirmed;
 use crate::peers::core::health::NodeHealth;
 use crate::peers::core::peer_addresses;
 
@@ -55,6 +56,7 @@ pub fn add_entries(inputs: &OverlayInputs<'_>, tables: &mut Tables, problems: &m
     tables.nodes = node_entries(inputs);
     let peers = inputs.assignments.peers.values();
     tables.node_addresses = peers.flat_map(|peer| peer.addresses()).collect();
+    tables.unconfirmed_addresses = &tables.node_addresses - &confirmed(inputs.assignments);
     tables.endpoints = endpoint_entries(inputs, &networks);
     tables.routers = router_containers::entries(inputs.assignments, problems);
     tables.services = service_entries(inputs, &networks);

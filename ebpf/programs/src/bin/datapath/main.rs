@@ -48,6 +48,7 @@ mod task_selection;
 mod trace;
 mod transmit;
 mod transmit_vxlan;
+mod unconfirmed_addresses;
 mod uplink;
 mod verdict;
 mod vip;

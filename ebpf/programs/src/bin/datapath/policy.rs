@@ -26,6 +26,7 @@ use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
 use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
 use crate::skb::Skb;
+use crate::unconfirmed_addresses;
 
 /// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
@@ -90,6 +91,9 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
     if scratch.sender.policy & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
     {
+        if unconfirmed_addresses::is_dialed(scratch) != 0 {
+            return Verdict::refuse(DropReason::UnconfirmedAddress);
+        }
         // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);
     }
