@@ -11,6 +11,8 @@ pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
 /// The max number of announcements in one frame. The frame fits into an encrypted tunnel over a link with an
 /// MTU of 1,280.
 pub const MAX_ANNOUNCEMENTS: usize = 16;
+/// The size of `ROUTE_COUNTS`. Nodes whose indexes differ by a multiple of it share a quota.
+pub const ROUTE_BUCKETS: u32 = 1024;
 
 /// The key of `ROUTES`: a flow's tuple as it appears in the client's packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -93,6 +93,9 @@ macro_rules! with_maps {
                 /// Routes to flows that are not on the node that their hash selects. User space removes
                 /// expired routes.
                 ROUTES: HashMap<RouteKey, RouteValue>, Routes, Inherited;
+                /// The number of routes that each node has announced. The programs count new routes, and user
+                /// space recounts periodically.
+                ROUTE_COUNTS: Array<u32>, Fixed(ROUTE_BUCKETS), Pinned;
                 /// Flows that are not established. See [`flow_state::HalfOpen`].
                 HALF_OPEN: LruHashMap<FlowKey, FlowValue>, HalfOpenTcp, Pinned;
                 HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;

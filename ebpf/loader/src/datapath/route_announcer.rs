@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skep_ebpf_common::{
     Address, Announcement, ETHERTYPE_ROUTES, MARK_GONE, MAX_ANNOUNCEMENTS, MESH_FORWARD, MeshHeader,
-    PublishedKey, PublishedValue, RouteKey, RouteValue, TaskValue, maps,
+    PublishedKey, PublishedValue, ROUTE_BUCKETS, RouteKey, RouteValue, TaskValue, maps,
 };
 
 use super::{Datapath, DatapathError, FlowTables};
@@ -30,6 +30,7 @@ pub struct FlowRoutes {
     tasks: RawMap<u32, TaskValue>,
     marks: RawMap<u32, u32>,
     routes: RawMap<RouteKey, RouteValue>,
+    counts: RawMap<u32, u32>,
     socket: PacketSocket,
 }
 
@@ -47,6 +48,7 @@ impl Datapath {
             tasks: RawMap::open(&self.pins, maps::TASKS)?,
             marks: RawMap::open(&self.pins, maps::NODE_LIVENESS)?,
             routes: RawMap::open(&self.pins, maps::ROUTES)?,
+            counts: RawMap::open(&self.pins, maps::ROUTE_COUNTS)?,
             socket: PacketSocket::open(self.config.host_peer_ifindex).map_err(DatapathError::Announce)?,
         })
     }
@@ -147,6 +149,28 @@ impl FlowRoutes {
 
     fn mark(&self, node: u32) -> Result<u32, DatapathError> {
         Ok(self.marks.get(&node)?.unwrap_or(0))
+    }
+
+    /// Counts each node's routes again, so that removed routes no longer use its quota.
+    ///
+    /// # Errors
+    /// When a map cannot be read or written.
+    pub fn recount(&self) -> Result<(), DatapathError> {
+        // For each bucket, the count before the walk and the number of routes that the walk has found.
+        let mut buckets: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
+        self.counts.walk(|bucket, count| {
+            if count != 0 {
+                buckets.insert(bucket, (count, 0));
+            }
+        })?;
+        self.routes
+            .walk(|_, route| buckets.entry(route.node % ROUTE_BUCKETS).or_default().1 += 1)?;
+        for (bucket, (before, found)) in buckets {
+            // The walk may have missed the routes that were added meanwhile.
+            let added = self.counts.get(&bucket)?.unwrap_or(0).saturating_sub(before);
+            self.counts.set(&bucket, &(found + added))?;
+        }
+        Ok(())
     }
 
     /// Removes the routes that are no longer announced, and returns their number. `now` is [`Datapath::now`].

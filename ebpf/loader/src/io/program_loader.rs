@@ -131,6 +131,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     configure_maps(&mut loader, source);
     loader
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
+        .override_global("ROUTE_QUOTA", &source.max_flows, true)
         .override_global("GATED", &gated, true)
         .override_global("MIGRATING", &migrating, true)
         .override_global("NODE", &config.node, true)

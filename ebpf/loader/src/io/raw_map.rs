@@ -200,6 +200,14 @@ impl<K: Pod, V: Pod> RawMap<K, V> {
         }
     }
 
+    /// Writes an entry, whether or not there is one with this key.
+    pub fn set(&self, key: &K, value: &V) -> Result<(), RawMapError> {
+        let mut element = self.element(key, std::ptr::from_ref(value) as u64, 0);
+        // SAFETY: `open` has checked that the key and the value have the map's sizes.
+        let written = unsafe { bpf(UPDATE, &mut element) };
+        written.map(drop).map_err(|source| self.failed("write", source))
+    }
+
     /// Removes an entry. Returns `false` if the key is absent.
     pub fn remove(&self, key: &K) -> Result<bool, RawMapError> {
         let mut element = self.element(key, 0, 0);

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aya::maps::{HashMap, Map, MapData};
+use aya::maps::{Array, HashMap, Map, MapData};
 use skep_ebpf_common::{PublishedKey, PublishedValue, RouteKey, RouteValue, maps};
 use skep_ebpf_loader::*;
 
@@ -453,4 +453,28 @@ fn a_node_cannot_announce_flows_for_the_task_of_another_node() {
     enter_at(&mut lab, 0);
     sessions(&lab, 1);
     assert_eq!(routes(&lab), 0);
+}
+
+#[test]
+fn a_node_cannot_announce_more_flows_than_its_quota() {
+    let mut lab = lab();
+    publish(&mut lab, 1, &[]);
+    lab.sync();
+    let _sessions = sessions(&lab, 5);
+    publish(&mut lab, 2, &[0]);
+    lab.sync();
+    let map = Map::Array(MapData::from_pin(lab.nodes[1].pin(maps::ROUTE_COUNTS)).expect("pinned"));
+    let mut counts: Array<_, u32> = map.try_into().expect("typed");
+    counts.set(1, u32::MAX, 0).expect("write");
+    assert_eq!(announce_flows(&mut lab), 5);
+    // This exchange gives the announcements time to arrive.
+    enter_at(&mut lab, 0);
+    sessions(&lab, 1);
+    assert_eq!(routes(&lab), 0);
+
+    lab.nodes[1]
+        .with(|d| d.flow_routes()?.recount())
+        .expect("recount");
+    settle(&mut lab);
+    assert_eq!(counts.get(&1, 0).expect("read"), 5);
 }

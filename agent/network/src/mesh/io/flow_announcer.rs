@@ -40,6 +40,7 @@ pub async fn maintain(routes: watch::Receiver<Arc<FlowRoutes>>, problem: watch::
 }
 
 fn round(routes: &FlowRoutes) -> Result<(), DatapathError> {
+    routes.recount()?;
     let announced = routes.announce()?;
     let expired = routes.expire(Datapath::now()?)?;
     tracing::trace!(announced, expired, "flow routes updated");

@@ -6,7 +6,9 @@
 use core::ops::ControlFlow::Continue;
 
 use aya_ebpf::bindings::BPF_ANY;
-use skep_ebpf_common::{Announcement, DropReason, MAX_ANNOUNCEMENTS, MeshHeader, RouteKey, RouteValue};
+use skep_ebpf_common::{
+    Announcement, DropReason, MAX_ANNOUNCEMENTS, MeshHeader, ROUTE_BUCKETS, RouteKey, RouteValue,
+};
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::L3;
 use skep_ebpf_programs::parse::Ethernet;
@@ -16,7 +18,7 @@ use crate::backend_row;
 use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{PUBLISHED, ROUTES, mesh_vni, node};
+use crate::maps::{PUBLISHED, ROUTE_COUNTS, ROUTES, mesh_vni, node, route_quota};
 use crate::scratch::{PortScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::to_mesh_node;
@@ -84,7 +86,7 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
 }
 
 global! {
-    /// Stores the announcement in `scratch.mesh.route`. Returns 1 if the table is full.
+    /// Stores the announcement in `scratch.mesh.route`. Returns 1 if the table or the sender's quota is full.
     fn store(scratch, sender: u32) -> u32 = store_one
 }
 
@@ -105,6 +107,11 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     {
         return 0;
     }
+    // SAFETY: the value consists of plain numbers.
+    let is_known = unsafe { ROUTES.get(&scratch.mesh.route.key) }.is_some_and(|route| route.node == sender);
+    if !is_known && !charge(sender) {
+        return 1;
+    }
     let route = RouteValue {
         node: sender,
         task: scratch.selection.task,
@@ -115,6 +122,22 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
             .insert(&scratch.mesh.route.key, &route, u64::from(BPF_ANY))
             .is_err(),
     )
+}
+
+/// Counts a new route against the sender's quota, so that one node cannot fill the table. Returns false if
+/// the quota is used up.
+#[inline(always)]
+fn charge(sender: u32) -> bool {
+    let Some(count) = ROUTE_COUNTS.get_ptr_mut(sender % ROUTE_BUCKETS) else {
+        return false;
+    };
+    // SAFETY: one number. Concurrent updates may lose a count, which user space corrects.
+    let count = unsafe { &mut *count };
+    if *count >= route_quota() {
+        return false;
+    }
+    *count += 1;
+    true
 }
 
 /// Sets `scratch.selection.task` to the last task whose hash is at most `hash`. This is a binary search that

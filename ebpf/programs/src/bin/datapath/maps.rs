@@ -87,6 +87,9 @@ static GATED: Global<u32> = Global::new(0);
 /// Size of `HALF_OPEN`.
 #[unsafe(no_mangle)]
 static HALF_OPEN_FLOWS: Global<u32> = Global::new(0);
+/// The max number of routes that one node may announce: half the size of `ROUTES`.
+#[unsafe(no_mangle)]
+static ROUTE_QUOTA: Global<u32> = Global::new(0);
 #[unsafe(no_mangle)]
 static HOST_MAC: Global<[u8; 6]> = Global::new([0; 6]);
 
@@ -113,6 +116,7 @@ constant!(data_port_be, DATA_PORT_BE, u16);
 constant!(migrating, MIGRATING, u32);
 constant!(gated, GATED, u32);
 constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
+constant!(route_quota, ROUTE_QUOTA, u32);
 constant!(host_mac, HOST_MAC, [u8; 6]);
 
 /// Whether this is one of the link-local addresses that stand for published ports in a node's own traffic:
