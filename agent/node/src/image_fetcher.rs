@@ -60,7 +60,8 @@ impl ImageFetcher {
         sources.into_iter().cloned().collect()
     }
 
-    async fn fetch_from(&self, source: &PeerAssignment, reference: &str) -> Result<(), String> {
+    async fn fetch_from(&self, source: &PeerAssignment, image: &LocalImage) -> Result<(), String> {
+        let reference = image.reference.as_str();
         if !source.ready {
             return Err("the node is down".to_string());
         }
@@ -73,7 +74,7 @@ impl ImageFetcher {
         };
         tracing::info!(reference, source = source.hostname, "fetching an image");
         self.store
-            .fetch(stream, reference)
+            .fetch(stream, image)
             .await
             .map_err(|error| error.message)
     }
@@ -111,7 +112,7 @@ impl FetchImage for ImageFetcher {
         }
         let mut reasons = Vec::new();
         for source in self.sources(image) {
-            match self.fetch_from(&source, &image.reference).await {
+            match self.fetch_from(&source, image).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => reasons.push(format!("from {}: {reason}", source.hostname)),
             }

@@ -267,8 +267,9 @@ pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, bod
             "application/x-tar",
             store.export(reference).await?,
         )),
+        // Only managers send images, so the size has no limit.
         "POST" => store
-            .import(reference, body)
+            .import(reference, body, u64::MAX)
             .await
             .and_then(|()| empty(StatusCode::OK)),
         "PUT" if is_reference(tag) && store.adopt(reference, tag).await? => empty(StatusCode::OK),

@@ -23,4 +23,15 @@ pub struct LocalImage {
     /// The ids of the nodes that keep a copy. The manager that resolved the tag comes first.
     #[prost(message, repeated, tag = "4")]
     pub nodes: Vec<NodeId>,
+    /// The image's size in bytes, as the manager's Engine reports it.
+    #[prost(uint64, tag = "5")]
+    pub size: u64,
+}
+
+impl LocalImage {
+    /// The max size of the image's archive from another node, in bytes. The margin is wide, because `size`
+    /// may count compressed layers, and does not count tar headers.
+    pub fn max_archive_size(&self) -> u64 {
+        self.size.saturating_mul(10).saturating_add(1 << 30)
+    }
 }

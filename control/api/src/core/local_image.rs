@@ -131,6 +131,7 @@ pub fn choose(tag: &str, inspected: &Value, node_id: &NodeId, previous: Option<&
         architecture: inspected["Architecture"].as_str().unwrap_or_default().to_string(),
         tagged_at: tagged_at(inspected),
         nodes: vec![node_id.clone()],
+        size: inspected["Size"].as_u64().unwrap_or_default(),
     };
     let stays = |previous: &&LocalImage| {
         let is_stale = previous.nodes.first() != found.nodes.first() && found.tagged_at < previous.tagged_at;

@@ -5,6 +5,7 @@
 //! module generates. The Engine loads nothing without that manifest, and checks each layer against the
 //! configuration. Both image stores read this format.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,26 @@ const MANIFEST: &str = "manifest.json";
 /// The max total size of the JSON files, which are kept in memory, in bytes.
 const MAX_JSON_SIZE: u64 = 8 << 20;
 const MAX_ENTRIES: usize = 4096;
+/// The max size of one entry's headers, in bytes. The crate `tar` keeps extended headers in memory.
+const MAX_HEADER_SIZE: u64 = 16 << 10;
+
+/// A reader that fails when `remaining` bytes have been read. The limit can change while it is in use.
+struct Limited<'a, R> {
+    input: R,
+    remaining: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let remaining = self.remaining.get();
+        if remaining == 0 {
+            return Err(io::Error::other("the archive has a header that is too large"));
+        }
+        let count = self.input.by_ref().take(remaining).read(buffer)?;
+        self.remaining.set(remaining - count as u64);
+        Ok(count)
+    }
+}
 
 /// The contents of an image archive, by path.
 #[derive(Default)]
@@ -60,10 +81,14 @@ pub fn rewrite(mut input: impl Read, output: impl Write, reference: &str) -> io:
 fn copy_layers(input: impl Read, builder: &mut Builder<impl Write>) -> io::Result<Contents> {
     let mut contents = Contents::default();
     let mut json_size = 0_u64;
-    for (index, entry) in Archive::new(input).entries()?.enumerate() {
+    let remaining = &Cell::new(MAX_HEADER_SIZE);
+    for (index, entry) in Archive::new(Limited { input, remaining }).entries()?.enumerate() {
         let entry = entry?;
         let path = entry.path()?.into_owned();
         let size = entry.size();
+        // Only regular files have contents. A size in another entry must not raise the next header's limit.
+        let is_file = entry.header().entry_type() == EntryType::Regular;
+        remaining.set(MAX_HEADER_SIZE.saturating_add(if is_file { size } else { 0 }));
         match entry.header().entry_type() {
             _ if index >= MAX_ENTRIES => return Err(io::Error::other("the archive has too many files")),
             EntryType::Symlink => {
@@ -190,5 +215,14 @@ mod tests {
             assert!(error.contains(reason), "{error}");
             assert!(!output.contains(MANIFEST));
         }
+    }
+
+    #[test]
+    fn huge_header_is_refused() {
+        let mut builder = Builder::new(Vec::new());
+        append(&mut builder, &"a".repeat(1 << 20), 0, io::empty()).unwrap();
+        let (result, _) = run(&builder.into_inner().unwrap());
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("too large"), "{error}");
     }
 }

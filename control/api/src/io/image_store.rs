@@ -1,6 +1,6 @@
 //! Finds, tags, exports, imports and removes the local images in this node's Docker Engine. Sets the timeouts
 //! of a transfer. A *reference* is the name under which nodes store an image, `skep.local/NAME:DIGEST`
-//! ([`skep_model::LocalImage::reference`]).
+//! ([`LocalImage::reference`]).
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, Read, Write};
@@ -17,6 +17,7 @@ use skep_common::blocking::blocking;
 use skep_common::chain;
 use skep_common::http::send_request;
 use skep_manager::ByteStream;
+use skep_model::LocalImage;
 use skep_orchestrator::local_image::{PREFIX, digest_of};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -157,12 +158,13 @@ impl ImageStore {
     }
 
     /// Gets an image from the node at the other end of `stream`.
-    pub async fn fetch(&self, stream: ByteStream, reference: &str) -> Result<(), ApiError> {
+    pub async fn fetch(&self, stream: ByteStream, image: &LocalImage) -> Result<(), ApiError> {
+        let reference = &image.reference;
         let request = request(Method::GET, &node_path(reference), empty_body())?;
         let archive = timeout(IDLE_TIMEOUT, exchange(stream, request))
             .await
             .map_err(|_| silent())??;
-        self.import(reference, archive).await
+        self.import(reference, archive, image.max_archive_size()).await
     }
 
     /// Sends an image to the node at the other end of `stream`, and waits until that node has loaded it.
@@ -175,7 +177,12 @@ impl ImageStore {
     }
 
     /// Verifies an archive and loads it. On an error, no image is tagged as `reference`.
-    pub(crate) async fn import(&self, reference: &str, archive: Incoming) -> Result<(), ApiError> {
+    pub(crate) async fn import(
+        &self,
+        reference: &str,
+        archive: Incoming,
+        max_size: u64,
+    ) -> Result<(), ApiError> {
         let (input, received) = mpsc::channel(QUEUED_CHUNKS);
         let (output, rewritten) = mpsc::channel(QUEUED_CHUNKS);
         let reader = ChannelReader(received, Bytes::new());
@@ -186,7 +193,7 @@ impl ImageStore {
         // Engine's complaint about a truncated archive.
         let feed = async move {
             let rewriting = blocking(move || rewrite(reader, writer, &name));
-            let (received, rewritten) = tokio::join!(receive(archive, input), rewriting);
+            let (received, rewritten) = tokio::join!(receive(archive, input, max_size), rewriting);
             received?;
             match rewritten {
                 Err(error) if !output.is_closed() => Err(unavailable(error.to_string())),
@@ -283,17 +290,25 @@ async fn with_transfer_timeout<T>(
     timeout(TRANSFER_TIMEOUT, transfer).await.map_err(too_slow)?
 }
 
-/// Passes a body to `chunks`, until the body ends or the receiver is gone.
-async fn receive<B>(mut body: B, chunks: mpsc::Sender<Bytes>) -> Result<(), ApiError>
+/// Passes a body to `chunks`, until the body ends or the receiver is gone. Fails after `max_size` bytes,
+/// because the Engine writes an archive to disk before the digest can be checked.
+async fn receive<B>(mut body: B, chunks: mpsc::Sender<Bytes>, max_size: u64) -> Result<(), ApiError>
 where
     B: hyper::body::Body<Data = Bytes, Error: std::error::Error + 'static> + Unpin,
 {
+    let mut size = 0;
     loop {
         let data = match timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| silent())? {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => return Err(broken(chain(&error))),
             None => return Ok(()),
         };
+        size += data.len() as u64;
+        if size > max_size {
+            return Err(unavailable(format!(
+                "the node sent over {max_size} bytes, more than the image can have"
+            )));
+        }
         if chunks.send(data).await.is_err() {
             return Ok(());
         }
@@ -346,7 +361,16 @@ mod tests {
         });
         let body = StreamBody::new(Box::pin(slow.chain(stream::pending())));
         let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
-        let error = receive(body, chunks).await.unwrap_err();
+        let error = receive(body, chunks, u64::MAX).await.unwrap_err();
         assert_eq!((received.len(), error.message), (3, silent().message));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endless_archive_is_cut_off() {
+        let frames = stream::repeat_with(|| io::Result::Ok(Frame::data(Bytes::from_static(b"data"))));
+        let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
+        let error = receive(StreamBody::new(frames), chunks, 8).await.unwrap_err();
+        assert!(error.message.contains("over 8 bytes"), "{}", error.message);
+        assert_eq!(received.len(), 2);
     }
 }
