@@ -28,6 +28,10 @@ pub struct Feed {
     pub services: Vec<ExposedService>,
     pub certificates: Vec<Certificate>,
     pub challenges: Vec<Challenge>,
+    /// The networks and addresses from which containers can connect. See
+    /// [`crate::settings::TrustedProxies::contains`].
+    #[serde(with = "network_texts")]
+    pub internal_networks: Vec<IpNet>,
     /// The changes of the deny list. Unlike the other fields, this one builds on the previous feed.
     pub bans: DenyUpdate,
 }

@@ -45,8 +45,21 @@ pub struct Ports {
 }
 
 /// The proxies in front of the gateway whose forwarding headers are trusted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrustedProxies(Arc<[IpNet]>);
+#[derive(Clone, Debug, Default)]
+pub struct TrustedProxies {
+    entries: Arc<[IpNet]>,
+    /// The swarm's own networks that lie inside a larger entry.
+    excluded: Arc<[IpNet]>,
+}
+
+/// Compares only the setting, so that a new network or node does not reset the state of middlewares.
+impl PartialEq for TrustedProxies {
+    fn eq(&self, other: &Self) -> bool {
+        self.entries == other.entries
+    }
+}
+
+impl Eq for TrustedProxies {}
 
 impl Default for Settings {
     fn default() -> Settings {
@@ -114,7 +127,7 @@ impl Settings {
             "https-port" => self.https_port = labels::parse_port(value)?,
             "trusted-ips" => {
                 let networks = labels::list(value).into_iter().map(parse_network);
-                self.trusted = TrustedProxies(networks.collect::<Result<_, _>>()?);
+                self.trusted.entries = networks.collect::<Result<_, _>>()?;
             }
             "wildcards" => {
                 let names = labels::list(value).into_iter().map(|name| {
@@ -162,9 +175,21 @@ impl Settings {
 }
 
 impl TrustedProxies {
+    /// Sets the swarm's own networks.
+    pub(crate) fn exclude(&mut self, internal: &[IpNet]) {
+        let is_covered = |network: &&IpNet| self.entries.iter().any(|entry| entry.contains(*network));
+        self.excluded = internal.iter().filter(is_covered).copied().collect();
+    }
+
+    /// Whether the address is trusted. An address in one of the swarm's own networks is trusted only if an
+    /// entry names that network or a part of it. Otherwise `10.0.0.0/8` would trust every container.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self.0.iter().any(|network| network.contains(&address))
+        let longest_match = |networks: &[IpNet]| {
+            let matching = networks.iter().filter(|network| network.contains(&address));
+            matching.map(IpNet::prefix_len).max()
+        };
+        longest_match(&self.entries).is_some_and(|length| Some(length) >= longest_match(&self.excluded))
     }
 }
 
@@ -252,5 +277,35 @@ mod tests {
                 "`*.com` is not a wildcard such as *.example.com",
             ]
         );
+    }
+
+    #[test]
+    fn internal_networks_are_trusted_only_if_named() {
+        let entries = "10.0.0.0/8, 10.0.2.0/24, 10.0.3.7, fd00::/8";
+        let (mut settings, _) = read(&[("skep.gateway.trusted-ips", entries)]);
+        let internal = [
+            "10.0.1.0/24",
+            "10.0.2.0/24",
+            "10.0.3.0/24",
+            "10.9.0.1/32",
+            "fd00:1::/64",
+        ];
+        settings
+            .trusted
+            .exclude(&internal.map(|text| text.parse::<IpNet>().unwrap()));
+        let is_trusted = |text: &str| settings.trusted.contains(text.parse().unwrap());
+        for address in ["10.9.0.2", "10.0.2.5", "10.0.3.7", "fd00:2::1"] {
+            assert!(is_trusted(address), "{address}");
+        }
+        for address in [
+            "10.0.1.5",
+            "::ffff:10.0.1.5",
+            "10.0.3.8",
+            "10.9.0.1",
+            "fd00:1::5",
+            "192.0.2.1",
+        ] {
+            assert!(!is_trusted(address), "{address}");
+        }
     }
 }

@@ -97,3 +97,15 @@ async fn connections_count_for_the_client_in_the_header() {
     let mut other = send(&fixture, &request.replace("113.7", "113.8")).await;
     other.read_u8().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_header_from_a_container_is_refused() {
+    let task = Task::new("a").await;
+    let mut feed = feed(&[&task]);
+    feed.settings
+        .insert("skep.gateway.trusted-ips".into(), "127.0.0.0/8".into());
+    feed.internal_networks = vec!["127.0.0.0/24".parse().unwrap()];
+    let fixture = Fixture::with(Config::new(), feed).await;
+    let response = raw(fixture.http(), &format!("{HEADER}{REQUEST}")).await;
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+}

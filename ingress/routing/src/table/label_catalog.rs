@@ -51,7 +51,8 @@ pub struct RouterStatus {
 
 impl Catalog {
     pub fn new(feed: &Feed, previous: Option<&Catalog>) -> Catalog {
-        let (settings, problems) = Settings::read(&feed.settings);
+        let (mut settings, problems) = Settings::read(&feed.settings);
+        settings.trusted.exclude(&feed.internal_networks);
         Catalog {
             settings,
             problems,

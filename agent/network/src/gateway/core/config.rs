@@ -100,6 +100,7 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
         services: services.collect(),
         certificates: certificates.collect(),
         challenges: challenges.collect(),
+        internal_networks: Vec::new(),
     })
 }
 

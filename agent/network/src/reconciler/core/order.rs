@@ -191,7 +191,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Dns, "the containers' DNS")
         .reads(&[Assignments, Health, Endpoints]),
     step(Step::Gateway, "the gateway's configuration")
-        .reads(&[Assignments, Health, Endpoints, Bans]),
+        .reads(&[Assignments, Health, Endpoints, Bans, Gwbridge, Uplinks]),
     // A node must not compete for a floating IP that it cannot serve.
     step(Step::Leases, "the leases of floating IPs")
         .reads(&[Assignments])

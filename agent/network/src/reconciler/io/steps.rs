@@ -22,6 +22,7 @@ use crate::firewall::io::nftables;
 use crate::floating_ip::core::placement;
 use crate::floating_ip::io::local_floating_ips;
 use crate::gateway::core::config::{GatewayInput, build_config};
+use crate::gateway::core::internal_networks;
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::ipsec::core::policies::{Selector, cover_a_peer};
 use crate::ipsec::io::xfrm;
@@ -348,12 +349,15 @@ impl NetworkReconciler {
     fn gateway(&mut self, run: &StepRun) {
         let backends = self.values.backends(run);
         let bans = self.values.bans.read(run);
+        let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
+        let bridges = &self.values.uplinks.read(run).other_addresses;
         // The effective assignments are a copy, which a node without a gateway does not need.
         let has_gateway = !backends.assignments.gateways.is_empty();
         let input = has_gateway
             .then(|| backends.effective_assignments())
             .and_then(|visible| {
-                let feed = build_config(&visible, backends.locals)?;
+                let mut feed = build_config(&visible, backends.locals)?;
+                feed.internal_networks = internal_networks::list(&visible, gwbridge, bridges);
                 Some(Arc::new(GatewayInput::new(feed, &visible, bans)))
             });
         publish(&self.sinks.gateway, input);
