@@ -65,7 +65,7 @@ impl Workload {
     pub const ISOLATED_AUDIT: u32 = 16;
     /// The endpoint may open connections to other stacks, even on an `ISOLATED` network.
     pub const PROXY: u32 = 32;
-    /// The endpoint is Skep's gateway, which may connect to every endpoint.
+    /// The endpoint is Skep's gateway, to which ingress rules and isolation do not apply.
     pub const GATEWAY: u32 = 64;
     /// Published ports and the gateway treat the container like an outside client. This flag is set only on
     /// the container's own node.
@@ -75,13 +75,16 @@ impl Workload {
     /// The container was already running when network policy began to apply to it. Its connections from
     /// before that time may have no entry in the flow table.
     pub const TRACKED_LATE: u32 = 256;
+    /// The endpoint is a gateway that may connect only to the ports in [`RuleKey::ROUTES`].
+    pub const ROUTES_ONLY: u32 = 1 << 16;
     /// The flags that make the data plane check and track the endpoint's traffic.
     pub const ANY_POLICY: u32 = Self::INGRESS_RULES
         | Self::EGRESS_RULES
         | Self::ISOLATED
         | Self::ISOLATED_AUDIT
         | Self::CONFINED
-        | Self::CONFINED_AUDIT;
+        | Self::CONFINED_AUDIT
+        | Self::ROUTES_ONLY;
 
     /// Whether any of the flags is set.
     #[inline(always)]
@@ -109,6 +112,8 @@ impl RuleKey {
     pub const HOST_PORTS: u64 = 2;
     /// A value of `peer` that matches the gateway's addresses in overlay networks.
     pub const GATEWAY: u64 = 3;
+    /// A value of `peer` whose entry lists the service's ports that the gateway may connect to.
+    pub const ROUTES: u64 = 16;
 }
 
 /// The max number of port ranges in one rule.

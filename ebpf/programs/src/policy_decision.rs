@@ -65,6 +65,17 @@ impl Decision {
         }
     }
 
+    /// The decision for a flow that earlier rules have allowed. The gateway's connections outlast their route,
+    /// so that a change of labels fails no request that is in progress.
+    #[inline(always)]
+    pub const fn for_open_flow(self) -> Self {
+        if self.violates(DropReason::NotRouted) {
+            Self::ALLOW
+        } else {
+            self
+        }
+    }
+
     /// The verdict for an enforced violation: a refusal, or a silent drop.
     #[inline(always)]
     pub const fn verdict(self, is_refused: bool) -> Verdict {

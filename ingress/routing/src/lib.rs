@@ -15,7 +15,9 @@
 //!   router's middlewares.
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
 //! - `request_counters` counts requests, and [`route_status`] describes the routes for users.
+//! - [`backend_ports`] lists the ports that the gateway may connect to.
 
+pub mod backend_ports;
 pub mod certificate;
 pub mod feed;
 pub mod forwarded;

@@ -1,22 +1,30 @@
 //! Tests network policy on a real cluster: isolation, ingress and egress rules, audit mode, and the ways
 //! around them through published ports, the gateway, the ingress network and DNS.
 
+mod gateway;
+
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::client::Reply;
 use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
-use skep_tests::suite::{Test, gate};
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[gate(
-    "network_policy_cannot_be_bypassed",
-    network_policy_cannot_be_bypassed,
-)];
+pub const TESTS: &[Test<Fixture>] = &[
+    gate(
+        "network_policy_cannot_be_bypassed",
+        network_policy_cannot_be_bypassed,
+    ),
+    slow(
+        "policy_applies_to_the_gateway",
+        gateway::policy_applies_to_the_gateway,
+    ),
+];
 
 const NETWORK: &str = "shared";
 const SITE: &str = "http://shop.policy.test/";

@@ -1,5 +1,6 @@
 //! Compiles labels into rules for the data plane and for DNS.
 
 pub(crate) mod dns_event;
+pub(crate) mod gateway_ports;
 pub(crate) mod name_patterns;
 pub(crate) mod rules;

@@ -2,6 +2,7 @@
 //! compares random rules with a reference model.
 
 mod audit;
+mod gateway;
 mod model;
 mod refused;
 mod resets;

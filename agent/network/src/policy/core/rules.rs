@@ -19,6 +19,7 @@ use skep_model::{
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::name_hash::hash64;
 use crate::core::ports::protocol_of;
+use crate::policy::core::gateway_ports;
 
 const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
 
@@ -133,13 +134,17 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .filter_map(|network| Some((&network.network_id, Isolation::of(network)?)))
         .collect();
     let endpoints = endpoints(assignments, locals, &isolated);
+    // Only a node with a gateway knows the routes. It checks the packets of all gateways.
+    let follows_routes = |owner: &WorkloadAssignment| owner.is_gateway && !assignments.gateways.is_empty();
     // The data plane needs to know the workloads of a network only if policy applies to one of the network's
     // endpoints. Assume that policy applies to an endpoint whose workload is unknown, because the endpoint's
     // earlier rules may still be in the data plane.
     let needs_workloads = |endpoint: &&Endpoint<'_>| {
         let has_rules =
             |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
-        endpoint.workload.is_none_or(has_rules) || endpoint.network_flags(&isolated) != 0
+        endpoint.workload.is_none_or(has_rules)
+            || endpoint.workload.is_some_and(follows_routes)
+            || endpoint.network_flags(&isolated) != 0
     };
     let vnis: BTreeSet<u32> = endpoints
         .iter()
@@ -166,6 +171,9 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         let entry = compiled.entry((&owner.name, owner.is_container, endpoint.task.is_some()));
         let mut workload = *entry.or_insert_with(|| add_rules(&mut policy, owner));
         workload.flags |= endpoint.network_flags(&isolated);
+        if follows_routes(owner) {
+            workload.flags |= Workload::ROUTES_ONLY;
+        }
         let isolation = isolated.get(&endpoint.network.network_id);
         if isolation.is_some_and(|isolation| isolation.proxies.contains(&workload.service)) {
             workload.flags |= Workload::PROXY;
@@ -175,6 +183,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         }
         policy.workloads.extend(keys.map(|key| (key, workload)));
     }
+    add_gateway_ports(&mut policy, assignments);
     // A container can still run after its network has left the assignments. Mark its addresses as having an
     // unknown owner.
     for local in locals
@@ -321,6 +330,16 @@ fn port_range(ports: Option<policy_rules::PortRange>) -> PortRange {
         last: ports.last,
         protocols: (u16::from(ports.tcp) * PortRange::TCP) | (u16::from(ports.udp) * PortRange::UDP),
     })
+}
+
+fn add_gateway_ports(policy: &mut Policy, assignments: &Assignments) {
+    for (owner, ports) in gateway_ports::allowed(assignments) {
+        let key = RuleKey {
+            subject: identities(owner)[0],
+            peer: RuleKey::ROUTES,
+        };
+        policy.rules.entry(key).or_default().extend(ports);
+    }
 }
 
 /// Lets a task with egress rules reply on its host-mode ports. A single rule covers the range from the lowest

@@ -206,7 +206,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
     }
     if found.value.generation() != scratch.policy.generation {
         scratch.policy.pattern = found.value.pattern();
-        let decision = policy_rules::evaluate(scratch, u32::from(is_reply));
+        let decision = policy_rules::evaluate(scratch, u32::from(is_reply)).for_open_flow();
         if !decision.is_enforced() {
             let generation = generation_for(scratch, decision);
             found.value.set_decision(generation, scratch.policy.pattern);

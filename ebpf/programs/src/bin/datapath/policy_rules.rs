@@ -107,7 +107,14 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
     let client = &scratch.policy.client;
     let server = &scratch.policy.server;
     let is_between_endpoints = client.service != 0 && server.service != 0;
-    if !is_between_endpoints || client.service == server.service || client.has(Workload::GATEWAY) {
+    if !is_between_endpoints || client.service == server.service {
+        return Decision::ALLOW;
+    }
+    if client.has(Workload::GATEWAY) {
+        let subject = server.service;
+        if client.has(Workload::ROUTES_ONLY) && !allows(scratch, subject, RuleKey::ROUTES, port) {
+            return Decision::deny(DropReason::NotRouted);
+        }
         return Decision::ALLOW;
     }
     let mut decision = Decision::ALLOW;

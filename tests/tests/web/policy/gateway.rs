@@ -1,0 +1,50 @@
+//! Tests network policy for connections from and to the gateway.
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::swarm::{self, TaskContainer};
+use skep_tests::{client, until};
+
+use super::{DEFAULT_TIMEOUT, Fixture, NETWORK, SITE, Stacks};
+
+pub fn policy_applies_to_the_gateway(fixture: &Fixture) -> Result<()> {
+    let result = Stacks::create(fixture).and_then(|stacks| {
+        fixture.wait_for(SITE, 200)?;
+        let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+        check_routed_ports(&stacks, &gateways).context("routed ports")
+    });
+    let removed = swarm::remove(&fixture.cluster, &["shop_web", "shop_db", "blog_web", "edge"]);
+    let removed = removed.and_then(|()| fixture.docker(&["network", "rm", NETWORK]).map(drop));
+    result.and(removed)
+}
+
+/// No service has rules. Only `shop_web` has a route.
+fn check_routed_ports(stacks: &Stacks<'_>, gateways: &[TaskContainer]) -> Result<()> {
+    let targets = [
+        (stacks.address(&stacks.web, NETWORK)?, ""),
+        (stacks.address(&stacks.db, NETWORK)?, "refused"),
+        (stacks.db_vip()?, "refused"),
+    ];
+    for gateway in gateways {
+        until("the gateway to join the network", DEFAULT_TIMEOUT, || {
+            let address = stacks.address(gateway, NETWORK)?;
+            Ok(address.parse::<std::net::IpAddr>().ok())
+        })?;
+        for (target, expected) in &targets {
+            // The gateway's image has no client, so another container joins its network namespace.
+            let line = format!(
+                "run --rm --network container:{} --entrypoint skep-testbox skep-test get http://{target}/ --timeout-ms 10000",
+                gateway.id
+            );
+            let output = stacks
+                .fixture
+                .node(gateway.node)
+                .engine(&Vec::from_iter(line.split(' ')))?;
+            let error = client::replies(&output)?
+                .pop()
+                .with_context(|| output.to_string())?
+                .error;
+            ensure!(error == *expected, "node {} to {target}: {error:?}", gateway.node);
+        }
+    }
+    Ok(())
+}
