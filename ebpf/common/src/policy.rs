@@ -77,6 +77,9 @@ impl Workload {
     pub const TRACKED_LATE: u32 = 256;
     /// The endpoint is a gateway that may connect only to the ports in [`RuleKey::ROUTES`].
     pub const ROUTES_ONLY: u32 = 1 << 16;
+    /// The endpoint is on another node, which decides whether it may connect to the gateway. This flag is set
+    /// only on isolated networks.
+    pub const REMOTE: u32 = 1 << 17;
     /// The flags that make the data plane check and track the endpoint's traffic.
     pub const ANY_POLICY: u32 = Self::INGRESS_RULES
         | Self::EGRESS_RULES

@@ -10,7 +10,8 @@ pub fn policy_applies_to_the_gateway(fixture: &Fixture) -> Result<()> {
     let result = Stacks::create(fixture).and_then(|stacks| {
         fixture.wait_for(SITE, 200)?;
         let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
-        check_routed_ports(&stacks, &gateways).context("routed ports")
+        check_routed_ports(&stacks, &gateways).context("routed ports")?;
+        check_tunnel(&stacks, &gateways).context("a tunnel")
     });
     let removed = swarm::remove(&fixture.cluster, &["shop_web", "shop_db", "blog_web", "edge"]);
     let removed = removed.and_then(|()| fixture.docker(&["network", "rm", NETWORK]).map(drop));
@@ -45,6 +46,25 @@ fn check_routed_ports(stacks: &Stacks<'_>, gateways: &[TaskContainer]) -> Result
                 .error;
             ensure!(error == *expected, "node {} to {target}: {error:?}", gateway.node);
         }
+    }
+    Ok(())
+}
+
+/// `edge` acts as a tunnel such as cloudflared.
+fn check_tunnel(stacks: &Stacks<'_>, gateways: &[TaskContainer]) -> Result<()> {
+    stacks.set_label("shop_web", "skep.http.routers.policy.rule=PathPrefix(`/`)")?;
+    stacks.set_label("edge", "skep.network.egress=skep-gateway")?;
+    stacks.skep(&format!("net isolate on {NETWORK}"))?;
+    stacks.fixture.wait_for("http://any.policy.test/", 200)?;
+    stacks.assert_allowed(&stacks.proxy, "skep-gateway:8080")?;
+    ensure!(
+        !stacks.resolves(&stacks.blog, "skep-gateway")?,
+        "the name is visible"
+    );
+    for gateway in gateways {
+        let target = format!("{}:8080", stacks.address(gateway, NETWORK)?);
+        stacks.assert_allowed(&stacks.proxy, &target)?;
+        stacks.assert_refused(&stacks.blog, &target)?;
     }
     Ok(())
 }

@@ -186,6 +186,7 @@ impl<'a> TableBuilder<'a> {
         }
         if let Some(isolation) = Isolation::of(network) {
             zone.is_audited = isolation.audit;
+            let isolation = isolation.with_gateway_clients(self.assignments);
             let services = self.services.get(id).into_iter().flatten();
             let services = services.map(|service| (&service.workload, &service.vips));
             let endpoints = endpoints

@@ -57,6 +57,8 @@ pub fn identities(workload: &WorkloadAssignment) -> [u64; 2] {
 pub struct Isolation {
     /// The identities of the services that may connect to all stacks.
     proxies: BTreeSet<u64>,
+    /// The identities of the local services whose egress rules name the gateway.
+    gateway_clients: BTreeSet<u64>,
     pub audit: bool,
 }
 
@@ -67,8 +69,24 @@ impl Isolation {
         let names = proxies.iter().flat_map(|name| full_names(name, stack));
         Some(Self {
             proxies: names.map(|name| service_identity(&name)).collect(),
+            gateway_clients: BTreeSet::new(),
             audit,
         })
+    }
+
+    /// Adds the local services that may connect to the gateway to its [`Self::audience`].
+    pub fn with_gateway_clients(mut self, assignments: &Assignments) -> Self {
+        for owner in assignments
+            .tasks
+            .values()
+            .filter_map(|task| task.workload.as_ref())
+        {
+            let rules = egress_rules(owner);
+            if rules.iter().any(|(to, _)| matches!(to, Destination::Gateway)) {
+                self.gateway_clients.insert(identities(owner)[0]);
+            }
+        }
+        self
     }
 
     /// The identities (name hashes) of the services and stacks that may resolve the workload's names on this
@@ -76,7 +94,11 @@ impl Isolation {
     pub fn audience(&self, workload: &WorkloadAssignment) -> BTreeSet<u64> {
         let named = ingress_rules(workload).into_iter().map(|(peer, _)| peer);
         let [_, stack] = identities(workload);
-        named.chain([stack]).chain(self.proxies.iter().copied()).collect()
+        let clients = self.gateway_clients.iter().filter(|_| workload.is_gateway);
+        named
+            .chain([stack])
+            .chain(self.proxies.iter().chain(clients).copied())
+            .collect()
     }
 
     fn flag(&self) -> u32 {
@@ -97,6 +119,7 @@ struct Endpoint<'a> {
     task: Option<&'a TaskAssignment>,
     /// The isolation flags of all networks of the endpoint's container, if it runs on this node.
     container_isolation: u32,
+    is_remote: bool,
 }
 
 impl Endpoint<'_> {
@@ -178,6 +201,9 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         if isolation.is_some_and(|isolation| isolation.proxies.contains(&workload.service)) {
             workload.flags |= Workload::PROXY;
         }
+        if isolation.is_some() && endpoint.is_remote {
+            workload.flags |= Workload::REMOTE;
+        }
         if let Some(task) = endpoint.task.filter(|_| owner.egress.is_some()) {
             add_host_ports(&mut policy, workload.service, task);
         }
@@ -218,6 +244,7 @@ fn endpoints<'a>(
                 workload: endpoint.workload.as_ref(),
                 task: None,
                 container_isolation: 0,
+                is_remote: true,
             });
         }
     }
@@ -247,6 +274,7 @@ fn endpoints<'a>(
             workload,
             task,
             container_isolation: by_container.get(&local.container).copied().unwrap_or(0),
+            is_remote: false,
         })
     }));
     endpoints

@@ -82,9 +82,13 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     }
     // Through the HTTP gateway, a client could reach every service that has an HTTP route, and so bypass its
     // own restrictions. A restricted client therefore needs an egress rule that names the gateway.
-    if scratch.policy.server.has(Workload::GATEWAY)
-        && !(has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
-    {
+    if scratch.policy.server.has(Workload::GATEWAY) {
+        // That rule overrides the network's isolation. Only the client's node knows it.
+        if scratch.policy.client.has(Workload::REMOTE)
+            || (has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
+        {
+            return egress;
+        }
         if has_egress_rules {
             egress = egress_violation;
         }

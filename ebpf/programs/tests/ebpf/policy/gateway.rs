@@ -44,3 +44,22 @@ fn the_gateway_reaches_only_routed_ports() {
     transfer(&server, &client);
     transfer(&client, &server);
 }
+
+#[test]
+fn an_egress_rule_opens_the_gateway_on_an_isolated_network() {
+    let mut lab = lab(Lab::new(2), 1);
+    set_flags(&mut lab, DB, Workload::ISOLATED | Workload::GATEWAY);
+    set_flags(&mut lab, WEB, Workload::ISOLATED | Workload::REMOTE);
+    lab.sync();
+    // Only the client's node knows its egress rules.
+    set_flags(
+        &mut lab,
+        WEB,
+        Workload::ISOLATED | Workload::CONFINED | Workload::EGRESS_RULES,
+    );
+    allow(&mut lab, WEB, RuleKey::GATEWAY, 8080);
+    lab.sync_one(0);
+    let _listeners = [listen(&lab, 8080), listen(&lab, 8443)];
+    assert_eq!(dial(&lab, 8080), [None; 2]);
+    assert_eq!(dial(&lab, 8443), [Some(ErrorKind::ConnectionRefused); 2]);
+}
