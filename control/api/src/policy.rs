@@ -24,15 +24,18 @@ pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let network = name_lookup::network(&state, reference)?;
     if let Some(isolation) = &mut request.isolation {
         // Check that each proxy names an existing service. With `keep_proxies`, keep the network's current
-        // proxies instead. A misspelled or missing proxy would make all sites behind it unreachable.
+        // proxies too. A misspelled or missing proxy would make all sites behind it unreachable.
         for proxy in &mut isolation.proxies {
             *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }
         if let Some(current) =
             skep_model::policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies)
         {
-            isolation.proxies = current.proxies;
+            let named = current.proxies.into_iter().filter(|name| !name.is_empty());
+            isolation.proxies.extend(named);
         }
+        isolation.proxies.sort();
+        isolation.proxies.dedup();
     }
     let change = IsolateNetwork {
         id: network.id.clone(),

@@ -23,11 +23,11 @@ pub enum IsolateCommand {
         /// Refuse nothing, but report what would be refused
         #[arg(long)]
         audit: bool,
-        /// A service that may connect to all stacks, such as Traefik. Skep's gateway always may
+        /// Add a service that may connect to all stacks, such as Traefik. Skep's gateway needs no entry
         #[arg(long, value_name = "SERVICE")]
         proxy: Vec<String>,
         /// Forget the proxies that were named earlier
-        #[arg(long, conflicts_with = "proxy")]
+        #[arg(long)]
         no_proxy: bool,
     },
     /// Let all stacks on a network reach each other again
@@ -56,7 +56,7 @@ pub async fn isolate(command: IsolateCommand) -> anyhow::Result<()> {
             no_proxy,
         } => {
             let request = SetIsolation {
-                keep_proxies: proxy.is_empty() && !no_proxy,
+                keep_proxies: !no_proxy,
                 isolation: Some(NetworkIsolation {
                     proxies: proxy,
                     audit,

@@ -374,7 +374,10 @@ fn isolation_is_compared_only_if_the_file_sets_it() {
     assert_eq!(errors(proxy("b, a"), live()), "");
     assert_eq!(errors(mode("off"), Value::Null), "");
     assert!(errors(mode("on"), Value::Null).ends_with("'skep net isolate on net'"));
-    assert!(errors(proxy("a,c"), live()).ends_with("'skep net isolate on net --audit --proxy a --proxy c'"));
+    assert!(
+        errors(proxy("a,c"), live())
+            .ends_with("'skep net isolate on net --audit --no-proxy --proxy a --proxy c'")
+    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::policy::NetworkIsolation;
 pub struct SetIsolation {
     /// `None` turns isolation off.
     pub isolation: Option<NetworkIsolation>,
-    /// Whether to keep the network's current proxies and ignore the proxies in `isolation`.
+    /// Whether to keep the network's current proxies in addition to those in `isolation`.
     #[serde(default)]
     pub keep_proxies: bool,
 }

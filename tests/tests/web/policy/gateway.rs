@@ -11,7 +11,8 @@ pub fn policy_applies_to_the_gateway(fixture: &Fixture) -> Result<()> {
         fixture.wait_for(SITE, 200)?;
         let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
         check_routed_ports(&stacks, &gateways).context("routed ports")?;
-        check_tunnel(&stacks, &gateways).context("a tunnel")
+        check_tunnel(&stacks, &gateways).context("a tunnel")?;
+        check_proxy_list(&stacks)
     });
     let removed = swarm::remove(&fixture.cluster, &["shop_web", "shop_db", "blog_web", "edge"]);
     let removed = removed.and_then(|()| fixture.docker(&["network", "rm", NETWORK]).map(drop));
@@ -65,6 +66,21 @@ fn check_tunnel(stacks: &Stacks<'_>, gateways: &[TaskContainer]) -> Result<()> {
         let target = format!("{}:8080", stacks.address(gateway, NETWORK)?);
         stacks.assert_allowed(&stacks.proxy, &target)?;
         stacks.assert_refused(&stacks.blog, &target)?;
+    }
+    Ok(())
+}
+
+fn check_proxy_list(stacks: &Stacks<'_>) -> Result<()> {
+    for (options, expected) in [
+        ("--proxy edge", "edge"),
+        ("--proxy blog_web --proxy blog_web", "blog_web and edge"),
+        ("--no-proxy --proxy shop_web", "shop_web"),
+    ] {
+        let output = stacks.skep(&format!("net isolate on {NETWORK} {options}"))?;
+        ensure!(
+            output.contains(&format!("the gateway and {expected} can")),
+            "{output}"
+        );
     }
     Ok(())
 }

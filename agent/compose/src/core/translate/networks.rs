@@ -188,7 +188,7 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), S
     let options = match desired_proxies {
         None => String::new(),
         Some(names) if names.is_empty() => " --no-proxy".to_string(),
-        Some(names) => format!(" --proxy {}", Vec::from_iter(names).join(" --proxy ")),
+        Some(names) => format!(" --no-proxy --proxy {}", Vec::from_iter(names).join(" --proxy ")),
     };
     let name = &found.name;
     let command = match mode {
